@@ -9,9 +9,12 @@ from sadik.features.access.users import UserRegistry
 from sadik.features.caches.evictor import Evictor
 from sadik.features.capabilities import Capabilities
 from sadik.features.cluster_settings import ClusterSettings
+from sadik.features.collections.collector import CollectionCollector
+from sadik.features.collections.confirming import ExpiryConfirmer
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.preloading import Preloader
 from sadik.features.collections.reading import CollectionReader
+from sadik.features.collections.revival import Reviver
 from sadik.features.collections.watches import Watches
 from sadik.features.consistent.batches import ExactBatches
 from sadik.features.consistent.protocol import LeaderProtocol
@@ -40,6 +43,7 @@ from sadik.features.transactions.quorum import QuorumReplication
 from sadik.node.directory import DataDirectory
 from sadik.node.environment import Environment
 from sadik.node.node import Node
+from sadik.node.repair.delivery import RecordDelivery
 
 
 class FullNode(Node):
@@ -65,9 +69,24 @@ class FullNode(Node):
         self._add_keyspace()
         self._add_caches()
         self._add_operations()
+        # The reviver writes after a flush, so the other features must have seen the flush.
+        self.add_features(self._reviver)
 
     def replication_of(self, bucket: bytes) -> Replication:
         return self._exact_replication if bucket in self.exact.buckets else self._quorum_replication
+
+    def _make_collector(self, delivery: RecordDelivery) -> CollectionCollector:
+        self.expiry_confirmer = ExpiryConfirmer(self.batches, self.store)
+        self._reviver = Reviver(self.store, delivery.share)
+        self.store.on_ended.subscribe(self._reviver.on_ended)
+        return CollectionCollector(
+            self.store,
+            self.config.limits.horizon_ms,
+            self._reviver,
+            skew_ms=self.config.limits.clock_offset_max_ms,
+            confirmer=self.expiry_confirmer,
+            collect_exact=self._collect_exact,
+        )
 
     def _add_users(self) -> None:
         self.users = UserRegistry(self.engine)

@@ -8,6 +8,7 @@ A feature receives the core's services in its constructor. The core calls it onl
 | ``Retention`` | ``Node.add_retention`` | before old data is trusted |
 | ``BucketProtocol`` (``coordinator/protocol.py``) | ``Batches.set_protocol`` | for buckets without quorums |
 | ``WriteObserver`` (``data/observer.py``) | ``Store.set_observer`` | once per stored batch |
+| a subclass of ``Collector`` | ``Node._make_collector`` | to collect the garbage of the feature's records |
 
 A feature may also serve messages (``Peers``), gossip a table (``Membership.share``), run workers
 (``Node.add_workers``), and subscribe to the ``Listeners`` of a service.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Self
 
@@ -39,7 +39,6 @@ from sadik.node.data.trees import Trees
 from sadik.node.directory import DataDirectory, open_directory
 from sadik.node.environment import Environment
 from sadik.node.garbage_collection.collector import Collector
-from sadik.node.garbage_collection.confirming import ExpiryConfirmer
 from sadik.node.health import NodeHealth
 from sadik.node.hooks import Feature, Retention
 from sadik.node.instruments import CoordinatorInstruments
@@ -67,6 +66,7 @@ from sadik.node.room import UsageMeter
 from sadik.node.takeover.handing_over import HandOver
 from sadik.node.takeover.service import Takeover
 from sadik.settings import Address
+from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService
 
 READ_BYTES_MAX = 16 * 1024 * 1024
@@ -238,15 +238,7 @@ class Node:
             clock=self.clock,
             pace=Pace(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
         )
-        self.collector = Collector(
-            store,
-            self.clock,
-            config.limits.horizon_ms,
-            config.limits.clock_offset_max_ms,
-            confirmer=ExpiryConfirmer(self.batches, store),
-            share=delivery.share,
-            collect_exact=lambda entries, now_ms: self.batches.protocol.collect(entries, now_ms),
-        )
+        self.collector = self._make_collector(delivery)
         self._holdings = ExchangeStore(
             self.engine,
             self.buckets.get,
@@ -367,7 +359,6 @@ class Node:
         self.buckets.on_change.subscribe(self._on_bucket)
         self.buckets.on_resize.subscribe(self.trees.rebuild)
         self.buckets.on_switch.subscribe(self._on_switch)
-        self.store.on_ended.subscribe(self.collector.reviver.on_ended)
         self.store.on_gap.subscribe(self.exchange.note_gap)
         self.exchange.on_empty.subscribe(self._on_empty)
         self.moves.on_loss.subscribe(self.proofs.note_loss)
@@ -407,6 +398,13 @@ class Node:
     def add_workers(self, *workers: BackgroundWorker) -> None:
         """Run background workers from ``start`` to ``close``."""
         self._workers += workers
+
+    def _make_collector(self, delivery: RecordDelivery) -> Collector:
+        """Build the garbage collector. Storage, membership and the request path exist by now."""
+        return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_exact)
+
+    def _collect_exact(self, entries: Sequence[Entry], now_ms: int) -> int:
+        return self.batches.protocol.collect(entries, now_ms)
 
     def _is_void(self, owner: NodeId, name: bytes) -> bool:
         return True in [retention.is_void(owner, name) for retention in self._retentions]
@@ -536,7 +534,6 @@ class Node:
         self.takeover.on_bucket(name)
         for feature in self._features:
             feature.on_bucket(name)
-        self.collector.reviver.on_bucket(name)
 
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
         """A conversion has given the keys of a bucket other digests."""

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from sadik.features.collections.collector import CollectionCollector
+from sadik.features.collections.revival import Reviver
 from sadik.kernels import typed, versions
-from sadik.node.garbage_collection.collector import Collector
-from sadik.node.garbage_collection.revival import Reviver
 from sadik.node.repair.exchange_rounds import Exchanges
 from tests.mutants.mutant import replaced, wrapped_handlers
 
@@ -18,7 +18,7 @@ def an_outdated_expiry_removes_elements() -> Iterator[None]:
     """A replica removes the elements of a key by the expiry that it knows, and asks nobody. When it hears of
     a later expiry, it does not fetch them."""
     with (
-        replaced(Collector, "_has_replicas", lambda self, bucket: False),
+        replaced(CollectionCollector, "_has_replicas", lambda self, bucket: False),
         replaced(Exchanges, "note_gap", lambda self: None),
     ):
         yield

@@ -33,8 +33,11 @@ PROTOCOLS = {
     "barrier": Protocol("node/barrier.py", "node/test_barrier.py", "node/purging/test_proofs.py"),
     "eviction": Protocol("features/caches/*.py", "features/caches/test_*.py", "commands/test_events.py"),
     "expiry": Protocol(
-        "node/garbage_collection/*.py features/consistent/expiry.py",
-        "node/garbage_collection/test_*.py features/consistent/test_expiry*.py",
+        "node/garbage_collection/*.py features/consistent/expiry.py features/collections/collector.py "
+        "features/collections/sweeping.py features/collections/revival.py features/collections/confirming.py",
+        "node/garbage_collection/test_*.py features/consistent/test_expiry*.py "
+        "features/collections/test_confirming.py features/collections/test_hidden_elements.py "
+        "features/collections/test_endings.py",
         "features/consistent/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
     ),
     "refill": Protocol(

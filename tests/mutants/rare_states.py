@@ -9,11 +9,11 @@ from sadik.api.logins import Logins
 from sadik.backup.merging import Merged
 from sadik.features.access.rights import User
 from sadik.features.access.users import Account, UserRegistry
+from sadik.features.collections import pruning
 from sadik.kernels.reference import quorum
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
-from sadik.node.data import pruning
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.storage.engine import PackedScan

@@ -6,6 +6,8 @@ from typing import Any
 
 from sadik.causality.clock import HybridClock
 from sadik.features.collections.collection_cache import CollectionCache
+from sadik.features.collections.collector import CollectionCollector
+from sadik.features.collections.revival import Reviver
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
@@ -108,6 +110,10 @@ def separate_store(count: int) -> list[Store]:
     for number, one in enumerate(made):
         one.actor += 2 * number
     return made
+
+
+def collection_collector(store: Store, horizon_ms: int = HORIZON_MS, **options: Any) -> CollectionCollector:
+    return CollectionCollector(store, horizon_ms, Reviver(store, lambda item: None), **options)
 
 
 def collect_garbage(collector: Collector) -> None:

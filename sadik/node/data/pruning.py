@@ -1,4 +1,4 @@
-"""Prunes the version sets of counters, collection heads and elements.
+"""Prunes the version sets of keys: plain values (``collect``), counters and heads (``prune_key``).
 
 A value that ends other values stays until the horizon, like a tombstone, so that a stale replica cannot bring
 them back. The totals of series that ended long ago are summed into a *fold*, which is the same on every node.
@@ -12,7 +12,6 @@ from typing import Final
 
 from blake3 import blake3
 
-from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
@@ -22,6 +21,52 @@ _QUIET: Final = 864_000_000 << 16
 """Ten days in stamps. A series of increments may go on for this long after its last one."""
 _BACKDATED: Final = 3_600_000 << 16
 """An hour in stamps. EXPIRE and PERSIST backdate a string by up to this time (``Record.expire``)."""
+
+
+def collect(
+    stored: bytes,
+    entries: versions.Entries,
+    values: Sequence[versions.Value],
+    *,
+    floor: int,
+    now_ms: int,
+    tombstone_horizon: int,
+    entry_horizon: int,
+    lww: bool = False,
+) -> bytes:
+    """Prune a string's version set. Returns ``stored`` if unchanged, and ``b""`` if nothing is left.
+
+    Args:
+        entries, values: ``stored``, decoded.
+        floor: Truncation stamp of the bucket.
+        tombstone_horizon: Tombstones with a smaller timestamp are purged.
+        entry_horizon: Entries without values and with a smaller ``seen`` are dropped.
+        lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
+    """
+    visible = [value for value in values if value.stamp > floor]
+    living = [
+        value
+        for value in visible
+        if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
+        and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
+    ]
+    shown = max(((value.stamp, value.actor) for value in living), default=None)
+    kept = [
+        value
+        for value in visible
+        if shown is not None and (value in living or (value.stamp, value.actor) > shown)
+    ]
+    left = stored if len(kept) == len(values) else versions.encode(entries, kept)
+    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(left) == 0:
+        return b""
+    # Values below the floor cannot come back, so their entries may go.
+    left = versions.forget(left, max(entry_horizon, floor + 1))
+    if left and not kept and visible:
+        # Another replica may have an older concurrent value. A tombstone must go on hiding it.
+        newest = max(visible, key=lambda value: (value.stamp, value.actor))
+        if newest.stamp >= tombstone_horizon:
+            return versions.encode(entries, [expired_string(newest)])
+    return left
 
 
 def proof_needed(value: versions.Value) -> int:
@@ -38,21 +83,6 @@ def proof_needed(value: versions.Value) -> int:
     if value.flags & versions.TOMBSTONE or value.kind in (typed.HEAD, typed.TOTAL):
         return value.stamp
     return value.stamp + _BACKDATED if value.expires_at_ms < 0 else min(value.stamp + _BACKDATED, expiry)
-
-
-def is_expired(stored: bytes, floor: int, now_ms: int) -> bool:
-    """Whether the expiry of a key has raised its bottom. Another replica may know a later expiry."""
-    if typed.glance(stored, floor, now_ms, False)[2] > typed.glance(stored, floor, 0, False)[2]:
-        return True
-    # The tombstone of a head that was stamped after its expiry has the same bottom at any time.
-    return 0 <= versions.next_expiry(stored, -1) <= now_ms and any(
-        value.kind == typed.EXPIRED for value in versions.decode(stored)[1]
-    )
-
-
-def is_unconfirmed(stored: bytes, floor: int, now_ms: int) -> bool:
-    """Whether a key has expired, and garbage collection has not replaced its value by a tombstone yet."""
-    return not versions.is_dead(stored) and is_expired(stored, floor, now_ms)
 
 
 def expired_string(value: versions.Value) -> versions.Value:
@@ -123,7 +153,7 @@ def prune_key(
 
     Args:
         fold_horizon: Series that ended ten days before it are folded; by default ``tombstone_horizon``.
-        floor, tombstone_horizon, entry_horizon: As for ``collector.collect``.
+        floor, tombstone_horizon, entry_horizon: As for ``collect``.
     """
     if len(values) == 1 and typed.glance(stored, floor, now_ms, False)[0]:
         # Most collections have nothing but their head.
@@ -164,7 +194,7 @@ def prune_key(
         elif newest.kind == typed.HEAD and typed.look(_set_of(newest), floor, now_ms).kind:
             # Another head has ended the collection. The newest head alone would bring the collection back.
             kept = {*heads, *sorted(untyped, key=_age)[-1:]}
-    totals = _live_totals(values, view.bottom)
+    totals = live_totals(values, view.bottom)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
     upto = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
     ended = [value for value in totals if value.stamp <= upto]
@@ -186,54 +216,11 @@ def prune_key(
     return versions.forget(versions.encode(entries, left), entry_horizon)
 
 
-def reopen(stored: bytes, bottom: int, kind: int, ttl_ms: int | None = None) -> bytes:
-    """Revive a deleted collection whose elements are newer than the delete; returns its version set.
-
-    Every node computes the same head. It is dated right after the delete, so any real creation wins.
-
-    Args:
-        ttl_ms: The time to live of the bucket, which counts from the delete.
-    """
-    expires_at_ms = -1 if ttl_ms is None else stamp_ms(bottom) + ttl_ms
-    payload = typed.head_payload(bottom, bottom + 1, kind)
-    head = versions.Value(kind, bottom + 1, 0, typed.HEAD, expires_at_ms, b"", payload)
-    return versions.merge(stored, versions.encode([(kind, bottom + 1)], [head]))
-
-
-def prune_element(
-    stored: bytes,
-    entries: versions.Entries,
-    values: Sequence[versions.Value],
-    *,
-    bottom: int,
-    tombstone_horizon: int,
-    entry_horizon: int,
-) -> bytes:
-    """Prune an element's version set. Nothing stays if all of it is at or below its key's ``bottom``."""
-    if versions.stamp_max(stored) <= bottom:
-        return b""
-    ends = max([bottom, *(value.stamp for value in values if value.kind != typed.TOTAL)])
-    counted = _live_totals(values, ends)
-    left = [
-        value
-        for value in values
-        if value in counted
-        or (
-            value.kind != typed.TOTAL
-            and value.stamp > bottom
-            and (not value.flags & versions.TOMBSTONE or value.stamp >= tombstone_horizon)
-        )
-    ]
-    return versions.forget(
-        stored if len(left) == len(values) else versions.encode(entries, left), entry_horizon
-    )
-
-
 def _set_of(value: versions.Value) -> bytes:
     return versions.encode([(value.actor, value.stamp)], [value])
 
 
-def _live_totals(values: Sequence[versions.Value], bottom: int) -> list[versions.Value]:
+def live_totals(values: Sequence[versions.Value], bottom: int) -> list[versions.Value]:
     totals = [value for value in values if value.kind == typed.TOTAL and series_start(value) > bottom]
     folded = max((value.stamp for value in totals if value.actor == typed.FOLD), default=0)
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
@@ -248,7 +235,7 @@ def _sum(value: versions.Value) -> int:
 
 
 def _sets_expiry(head: versions.Value) -> bool:
-    """Whether a head sets or removes an expiry, by EXPIRE, PERSIST or the bucket's time to live."""
+    """Return True if a head sets or removes an expiry, by EXPIRE, PERSIST or the bucket's TTL."""
     return head.expires_at_ms != -1 or int.from_bytes(head.payload[8:16], "little") != head.stamp
 
 
@@ -258,49 +245,3 @@ def _floor(head: versions.Value) -> tuple[int, int, int]:
 
 def _creation(head: versions.Value) -> tuple[int, int, int, int]:
     return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_age(head)
-
-
-def collect(
-    stored: bytes,
-    entries: versions.Entries,
-    values: Sequence[versions.Value],
-    *,
-    floor: int,
-    now_ms: int,
-    tombstone_horizon: int,
-    entry_horizon: int,
-    lww: bool = False,
-) -> bytes:
-    """Prune a string's version set. Returns ``stored`` if nothing goes, and ``b""`` if nothing stays.
-
-    Args:
-        entries, values: ``stored``, decoded.
-        floor: Truncation stamp of the bucket.
-        tombstone_horizon: Tombstones with a smaller stamp go.
-        entry_horizon: Entries without values and with a smaller ``seen`` go.
-        lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
-    """
-    visible = [value for value in values if value.stamp > floor]
-    living = [
-        value
-        for value in visible
-        if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
-        and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
-    ]
-    shown = max(((value.stamp, value.actor) for value in living), default=None)
-    kept = [
-        value
-        for value in visible
-        if shown is not None and (value in living or (value.stamp, value.actor) > shown)
-    ]
-    left = stored if len(kept) == len(values) else versions.encode(entries, kept)
-    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(left) == 0:
-        return b""
-    # Values below the floor cannot come back, so their entries may go.
-    left = versions.forget(left, max(entry_horizon, floor + 1))
-    if left and not kept and visible:
-        # Another replica may have an older concurrent value. A tombstone must go on hiding it.
-        newest = max(visible, key=lambda value: (value.stamp, value.actor))
-        if newest.stamp >= tombstone_horizon:
-            return versions.encode(entries, [expired_string(newest)])
-    return left

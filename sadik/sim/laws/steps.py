@@ -102,8 +102,7 @@ class StepWatcher:
 
     def watch_expiry(self, node: SimNode) -> None:
         """Observe a started node's confirmations of expiry, which look like any other read on the wire."""
-        confirmer = node.node.collector.confirmer
-        assert confirmer is not None
+        confirmer = node.node.expiry_confirmer
         confirm: Callable[..., None] = confirmer.confirm
 
         def observed(*arguments: object) -> None:

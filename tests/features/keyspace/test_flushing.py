@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from sadik.errors import QuorumMissed
+from sadik.features.collections import revival
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.garbage_collection import revival
 from tests.commands.nodes import BUCKETS, OK, done, serving, slow_link
 from tests.features.keyspace.stories import before_order, set_properties
 from tests.node.cluster import BUCKET, cluster, run

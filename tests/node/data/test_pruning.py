@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.errors import WrongType
+from sadik.features.collections.pruning import prune_element, reopen
 from sadik.kernels import typed, versions
-from sadik.node.data.pruning import expired_head, prune_element, prune_key, reopen
+from sadik.node.data.pruning import expired_head, prune_key
 from sadik.node.data.records import DotSource, Record, RecordOwner
 from tests.kernels.typed_cases import NOW, stamp, typed_sets
 
@@ -69,7 +70,7 @@ def test_the_expiry_of_an_older_head_stays_beside_a_concurrent_creation(later: i
 
 @given(typed_sets(), st.integers(-4, 4).map(stamp))
 def test_a_reduced_element_reads_as_before(data: bytes, bottom: int) -> None:
-    """Elements with a head or an expiry are pruned by ``field_heads.py``."""
+    """Elements with a head or an expiry are pruned by ``prune_field``."""
     entries, values = versions.decode(data)
     lasting = [value._replace(expires_at_ms=-1) for value in values if value.kind != typed.HEAD]
     data = versions.encode(entries, lasting)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import struct
 from array import array
 
+from sadik.features.collections.revival import Reviver
+from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
 from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.data.items import HashedKey, key_bytes
-from sadik.node.garbage_collection.collector import GRACE_MS, Collector
-from sadik.node.garbage_collection.revival import Reviver
-from sadik.node.garbage_collection.sweeping import HiddenElements, TombstoneSweeper
+from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.ranges import LAST_DIGEST
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
-from tests.node.store import BUCKET, store_of
+from tests.node.store import BUCKET, collection_collector, store_of
 
 NOW, SKEW, HOUR = 1000, 5, 3_600_000
 
@@ -69,11 +69,12 @@ class Replica:
         self.store = store_of(self.clock, 0, engine=FaultyMemory(), **options)
         self.bucket = self.store.buckets.for_write(BUCKET)
         self.questions, self.shared, self.passed = [], [], []
-        self.collector = Collector(self.store, self.clock, horizon_ms)
-        self.collector.confirmer, self.collector.collect_exact = self, self.to_leader
+        self.collector = collection_collector(
+            self.store, horizon_ms, confirmer=self, collect_exact=self.to_leader
+        )
         self.reviver = Reviver(self.store, self.shared.append)
         self.hidden = HiddenElements(self.store, self.to_leader, self.reviver, SKEW)
-        self.sweeper = TombstoneSweeper(self.store, self.hidden, self.to_leader)
+        self.sweeper = CollectionSweeper(self.store, self.hidden, self.to_leader)
 
     def confirm(self, keys, done):
         self.questions.append(([key.digest for key in keys], done))

@@ -18,7 +18,15 @@ from sadik.node.garbage_collection import collector as collection
 from sadik.node.garbage_collection.collector import GRACE_MS, Collector, collect
 from sadik.node.purging.horizon import Horizon
 from tests.clocks import NOON, HandClock
-from tests.node.store import EVERYTHING, HORIZON_MS, built_trees, collect_garbage, put, store_of
+from tests.node.store import (
+    EVERYTHING,
+    HORIZON_MS,
+    built_trees,
+    collect_garbage,
+    collection_collector,
+    put,
+    store_of,
+)
 
 
 def keys(store: Store) -> int:
@@ -435,7 +443,7 @@ def test_elements_of_a_key_that_ended_long_ago_are_no_part_of_the_next_one(
         key.expire(wall.now_ms + 1000)
     store.commit([key])
     wall.now_ms += 20 * HORIZON_MS
-    collector = Collector(store, wall, HORIZON_MS)
+    collector = collection_collector(store)
     while by_deadline and collector.expire():
         pass
     collect_garbage(collector)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.features.collections import pruning as collection_pruning
 from sadik.ids import stamp_at
 from sadik.kernels import typed, versions
 from sadik.node.data import pruning
@@ -53,8 +54,8 @@ def test_a_proof_must_cover_the_last_time_at_which_a_value_may_have_been_written
     ],
 )
 def test_an_expiry_is_unconfirmed_until_a_tombstone_replaces_it(value, is_expired, is_unconfirmed):
-    assert pruning.is_expired(set_of(value), 0, 50) == is_expired
-    assert pruning.is_unconfirmed(set_of(value), 0, 50) == is_unconfirmed
+    assert collection_pruning.is_expired(set_of(value), 0, 50) == is_expired
+    assert collection_pruning.is_unconfirmed(set_of(value), 0, 50) == is_unconfirmed
 
 
 @pytest.mark.parametrize(
@@ -130,7 +131,7 @@ def test_a_fold_covers_the_totals_up_to_its_stamp_once():
 )
 def test_an_element_loses_what_is_hidden_or_purgeable(values, left):
     limits = {"bottom": stamp_at(10), "tombstone_horizon": stamp_at(20), "entry_horizon": 0}
-    stored = pruning.prune_element(*decoded(values), **limits)
+    stored = collection_pruning.prune_element(*decoded(values), **limits)
     assert (values_of(stored) if stored else None) == left
 
 
@@ -158,5 +159,5 @@ def test_a_string_keeps_what_is_live_or_may_hide_another_value(values, lww, left
 
 @pytest.mark.parametrize(("ttl", "expiry"), [(None, -1), (50, 60)])
 def test_the_bucket_ttl_of_a_revived_key_counts_from_its_delete(ttl, expiry):
-    stored = pruning.reopen(set_of(delete(10)), stamp_at(10), typed.SET, ttl)
+    stored = collection_pruning.reopen(set_of(delete(10)), stamp_at(10), typed.SET, ttl)
     assert typed.look(stored, 0, 0)[:2] == (typed.SET, expiry)

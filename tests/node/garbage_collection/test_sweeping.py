@@ -16,7 +16,7 @@ from sadik.kernels import typed
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record
-from sadik.node.garbage_collection.collector import GRACE_MS, Collector
+from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine, Entry
 from sadik.storage.log_engine import LogEngine
@@ -28,6 +28,7 @@ from tests.node.store import (
     add,
     built_trees,
     collect_garbage,
+    collection_collector,
     put,
     record_of,
     store_of,
@@ -45,7 +46,7 @@ class Replica:
         self.store = store_of(self.wall, 0, engine=engine)
         self.store.actor = actor
         self.store.trees = built_trees(self.store.engine, self.store)
-        self.collector = Collector(self.store, self.wall, HORIZON_MS)
+        self.collector = collection_collector(self.store)
         self.settle()
 
     def settle(self) -> None:
@@ -120,7 +121,7 @@ def test_a_restart_and_a_lost_proof_lose_no_work(node: Replica) -> None:
     node.store.proven = stamp_at(node.wall.now_ms - 1)
     node.settle()
     node.store.proven = 0
-    node.collector = Collector(node.store, node.wall, HORIZON_MS)
+    node.collector = collection_collector(node.store)
     node.settle()
     assert node.stored()
     node.prove()

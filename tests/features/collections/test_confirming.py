@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from sadik.errors import Unavailable
+from sadik.features.collections.confirming import ExpiryConfirmer
 from sadik.kernels import batch as columns
-from sadik.node.garbage_collection.confirming import ExpiryConfirmer
 from tests.node.garbage_collection.crafted import HOUR, Replica, head, set_of
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.features.collections.pruning import expired_field, prune_field
 from sadik.kernels import typed, versions
 from sadik.node.data import amounts
-from sadik.node.data.field_heads import expired_field, prune_field, with_expiry
+from sadik.node.data.field_heads import with_expiry
 
 
 def put(stored: bytes, actor: int, ms: int, value: bytes, when: int = -1) -> bytes:

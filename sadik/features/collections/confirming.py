@@ -38,7 +38,7 @@ class ExpiryConfirmer:
 
     @property
     def is_needed(self) -> bool:
-        """Whether keys have other replicas."""
+        """True if keys have other replicas."""
         return not self._batches.view.holds_alone
 
     def confirm(self, keys: Sequence[Entry], done: Confirmed) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.features.collections import revival, sweeping
 from sadik.ids import stamp_at
 from sadik.kernels import typed
 from sadik.node.data.pages import page_of
-from sadik.node.garbage_collection import revival, sweeping
 from tests.node.garbage_collection.crafted import (
     NOW,
     SKEW,

@@ -12,12 +12,13 @@ from contextlib import suppress
 from typing import Final
 
 from sadik.errors import StorageError
+from sadik.features.collections import pruning
 from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
-from sadik.node.data import pruning
 from sadik.node.data.items import Item, digest_in, has_value, key_bytes
 from sadik.node.data.pages import bounds
 from sadik.node.data.store import Store
+from sadik.node.hooks import Feature
 from sadik.node.ranges import LAST_DIGEST, range_of
 from sadik.storage.engine import PackedScan
 
@@ -39,15 +40,11 @@ def newer_kind(page: PackedScan, key: bytes, bottom: int, now_ms: int) -> int:
     return 0
 
 
-class Reviver:
-    """Writes a head for deleted keys that have newer elements.
-
-    Attributes:
-        share: Sends the record of a revived key to its other replicas.
-    """
+class Reviver(Feature):
+    """Writes a head for deleted keys that have newer elements. ``share`` sends it to the other replicas."""
 
     def __init__(self, store: Store, share: Callable[[Item], None]) -> None:
-        self.share = share
+        self._share = share
         self._store = store
         self._floors = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
         # By flushed bucket, the last element that was searched.
@@ -58,7 +55,7 @@ class Reviver:
         ttl_ms = self._store.buckets.of(name).properties.ttl_ms
         item = digest, name, pruning.reopen(stored, bottom, kind, ttl_ms)
         self._store.merge_items([item])
-        self.share(item)
+        self._share(item)
 
     def on_ended(self, digests: Sequence[bytes]) -> None:
         """Look for newer elements of keys whose collection another node has just ended.
@@ -124,6 +121,6 @@ class Reviver:
 
 
 def _is_deleted(stored: bytes, bucket: Bucket, now_ms: int) -> bool:
-    """Whether a key has no value, for another reason than an expiry."""
+    """Return True if a key has no value, for another reason than an expiry."""
     is_ended = not has_value(typed.look(stored, bucket.floor, now_ms))
     return is_ended and not pruning.is_expired(stored, bucket.floor, now_ms)

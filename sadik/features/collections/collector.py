@@ -1,0 +1,223 @@
+"""Extends garbage collection to collections, whose elements are separate records.
+
+* A value that hides elements is kept until they are removed (``sweeping.py``).
+* An expired key keeps its elements until the other replicas have confirmed its expiry (``confirming.py``).
+* A deleted collection is revived if it has elements that are newer than the delete (``revival.py``).
+* The head of an emptied collection is kept until the horizon, because another node may be adding an element.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from sadik.errors import StorageError
+from sadik.features.collections import pruning
+from sadik.features.collections.confirming import ExpiryConfirmer
+from sadik.features.collections.revival import Reviver
+from sadik.features.collections.sweeping import CollectionSweeper, HiddenElements
+from sadik.ids import stamp_at
+from sadik.kernels import typed, versions
+from sadik.node.buckets.registry import ELEMENTS, Bucket
+from sadik.node.data.items import digest_in, has_value, key_bytes
+from sadik.node.data.store import Store
+from sadik.node.garbage_collection.collector import GRACE_MS, Changes, CollectExact, Collector, Decoded
+from sadik.storage.engine import Entry, by_space
+
+_ENDED_MAX = 256
+"""The search for expired keys pauses while this many keys wait for the removal of their elements."""
+_DELETED_MAX = 2 * _ENDED_MAX
+"""The same limit for the tombstone sweep. Expiry alone stays below it, so it cannot starve the sweep."""
+_ASKED_MAX = 8192
+"""The search for expired keys pauses while this many keys wait for the answers of other replicas."""
+_ASK_AGAIN_MS = 5000
+"""The wait after the other replicas have not confirmed a key."""
+
+
+class _ParentKey(NamedTuple):
+    """The key of the elements that the collector is examining.
+
+    Attributes:
+        bottom: Elements with a stamp up to this one are hidden.
+        is_ended: The key has a record, but no live value.
+        confirmed: The bottom without an expiry that the other replicas must confirm first.
+    """
+
+    name: bytes
+    now_ms: int
+    bottom: int
+    is_ended: bool
+    confirmed: int
+
+
+class CollectionCollector(Collector):
+    """The garbage collector of a node with collections. Without a ``confirmer`` it is the only replica."""
+
+    def __init__(
+        self,
+        store: Store,
+        horizon_ms: int,
+        reviver: Reviver,
+        *,
+        skew_ms: int = 0,
+        confirmer: ExpiryConfirmer | None = None,
+        collect_exact: CollectExact = lambda *_: 0,
+    ) -> None:
+        super().__init__(store, store.clock, horizon_ms, collect_exact)
+        self._reviver, self._confirmer = reviver, confirmer
+        self._hidden = HiddenElements(store, self._to_leaders, reviver, skew_ms)
+        self._tombstones: CollectionSweeper = CollectionSweeper(store, self._hidden, self._to_leaders)
+        # The last result of `_parent_of`.
+        self._parent = _ParentKey(b"", 0, 0, False, 0)
+        # The digests of the keys that the full scan leaves to ``expire``.
+        self._unsettled: dict[bytes, None] = {}
+        # The keys that wait for other replicas, each with the time from which it may have hidden elements.
+        self._asked: dict[bytes, int] = {}
+        # Until this time some key waits for another attempt.
+        self._ask_again_ms = -1
+
+    @property
+    def collected(self) -> int:
+        return super().collected + self._hidden.removed
+
+    def has_cleared(self, since_ms: int) -> bool:
+        is_waiting = self._ask_again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values())
+        return super().has_cleared(since_ms) and not is_waiting and self._hidden.has_cleared(since_ms)
+
+    # Expiry.
+
+    def _expire_step(self, now_ms: int) -> bool:
+        has_worked = self._hidden.step(now_ms) | self._reviver.step()
+        if len(self._hidden) < _ENDED_MAX and len(self._asked) < _ASKED_MAX:
+            has_worked |= self._expire_page(now_ms)
+            if self._ask_again_ms <= now_ms and not 0 <= self._store.deadlines.first <= self._ask_again_ms:
+                self._ask_again_ms = -1
+        if len(self._hidden) < _DELETED_MAX:
+            has_worked |= self._tombstones.step(now_ms)
+        return has_worked
+
+    def _expire_keys(self, digests: bytes, first_ms: int, now_ms: int, *, is_confirmed: bool = False) -> None:
+        """Also queue the keys' hidden elements, and hold back the keys that need a confirmation."""
+        ready, unconfirmed = [], []
+        with self._read_due(digests, first_ms) as records:
+            for entry, bucket in records:
+                if not entry.space & ELEMENTS and versions.all_gone_at(entry.value or b"") < 0:
+                    if not is_confirmed and self._must_ask(entry, bucket, now_ms):
+                        unconfirmed.append(entry)
+                        continue
+                    is_sure = is_confirmed or not self._has_replicas(bucket)
+                    self._hidden.add(entry, bucket, first_ms, now_ms if is_sure else 0)
+                ready.append((entry, bucket))
+            self._expire_records(ready, now_ms)
+        self._ask(unconfirmed, first_ms, now_ms)
+
+    def _tombstone_for(self, entry: Entry, decoded: Decoded, bucket: Bucket, now_ms: int) -> bytes | None:
+        if entry.space & ELEMENTS:
+            return pruning.expired_field(entry.value or b"", *decoded, bucket.floor, now_ms)
+        return super()._tombstone_for(entry, decoded, bucket, now_ms)
+
+    def _must_ask(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
+        """Return True if a key has elements, and has expired by a record that other replicas must confirm."""
+        return (
+            self._has_replicas(bucket)
+            and pruning.is_expired(key.value or b"", bucket.floor, now_ms)
+            and self._store.may_have_elements(bucket, key.name)
+        )
+
+    def _has_replicas(self, bucket: Bucket) -> bool:
+        """Return True if other replicas may know a later expiry. A leader needs no confirmation."""
+        return self._confirmer is not None and self._confirmer.is_needed and not bucket.is_exact
+
+    def _ask(self, keys: Sequence[Entry], since_ms: int, now_ms: int) -> None:
+        """Have the other replicas confirm some expired keys."""
+        self._schedule([key.digest for key in keys if key.digest in self._asked], now_ms + GRACE_MS)
+        keys = [key for key in keys if key.digest not in self._asked]
+        if keys and self._confirmer is not None:
+            self._asked.update({key.digest: since_ms for key in keys})
+            self._confirmer.confirm(keys, partial(self._on_answers, since_ms, now_ms))
+
+    def _on_answers(self, since_ms: int, asked_ms: int, confirmed: list[bytes], failed: list[bytes]) -> None:
+        for digest in (*confirmed, *failed):
+            del self._asked[digest]
+        if failed:
+            self._ask_again_ms = self._clock.wall_ms() + _ASK_AGAIN_MS
+            self._schedule(failed, self._ask_again_ms)
+        if confirmed:
+            # After an error the keys have their deadlines again.
+            with suppress(StorageError):
+                self._expire_keys(b"".join(confirmed), since_ms, asked_ms, is_confirmed=True)
+
+    # The full scan.
+
+    def _prune_page(self, page: Sequence[Entry], now_ms: int) -> None:
+        super()._prune_page(page, now_ms)
+        self._schedule(list(self._unsettled), now_ms)
+        self._unsettled.clear()
+
+    def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
+        stored, own = entry.value or b"", key_bytes(entry.name)
+        if own < len(entry.name):
+            parent, stamp = self._parent_of(entry.name[:own], bucket, now_ms), versions.stamp_max(stored)
+            is_hidden = parent.is_ended or stamp <= parent.bottom
+            if is_hidden and stamp > parent.confirmed and not versions.is_dead(stored):
+                self._unsettled[digest_in(bucket, parent.name)] = None
+            return versions.is_lasting_value(stored, parent.confirmed)
+        if super()._can_skip(entry, bucket, now_ms):
+            return True
+        if must_ask := not versions.is_dead(stored) and self._must_ask(entry, bucket, now_ms):
+            self._unsettled[entry.digest] = None
+        return must_ask
+
+    def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
+        left = super()._prune_entry(entry, bucket, now_ms)
+        if not left and entry.space & ELEMENTS and self._store.proven:
+            self._tombstones.note_used([entry], bucket)
+        return left
+
+    # Pruning.
+
+    def _prune_set(
+        self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
+    ) -> bytes:
+        if (own := key_bytes(name)) < len(name):
+            oldest, past, _ = self._horizons((), now_ms, by_age)
+            is_timed = pruning.is_timed(decoded[1])
+            prune = partial(pruning.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
+            bottom = self._parent_of(name[:own], bucket, now_ms).confirmed
+            return prune(stored, *decoded, bottom=bottom, tombstone_horizon=oldest, entry_horizon=past)
+        left = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
+        if typed.is_typed(stored):
+            oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
+            if versions.stamp_max(left) < oldest and typed.look(left, bucket.floor, now_ms).kind:
+                # Only a node that is alone knows that nobody is adding an element.
+                is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
+                used = max(versions.stamp_max(left), self._tombstones.last_used(digest_in(bucket, name)))
+                is_idle = is_alone or used < aged
+                return b"" if is_idle and not self._store.may_have_elements(bucket, name) else left
+        if left == stored or versions.all_gone_at(stored) > 0:
+            return left
+        # A value that hides elements stays until they are gone, or a new collection would show them.
+        before, after = (typed.look(version, bucket.floor, now_ms).bottom for version in (stored, left))
+        return stored if after < before and self._store.may_have_elements(bucket, name) else left
+
+    def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
+        if self._parent[:2] != (key, now_ms):
+            (stored,) = self._store.sets([digest_in(bucket, key)])
+            view = typed.look(stored or b"", bucket.floor, now_ms)
+            is_ended = bool(stored) and not has_value(view)
+            confirmed = view.bottom
+            if self._has_replicas(bucket) and pruning.is_unconfirmed(stored or b"", bucket.floor, now_ms):
+                confirmed = typed.look(stored or b"", bucket.floor, 0).bottom
+            self._parent = _ParentKey(key, now_ms, view.bottom, is_ended, confirmed)
+        return self._parent
+
+    def _write(self, changes: Changes, now_ms: int) -> Changes:
+        """Also count the expiry of a field as a use of its hash."""
+        changes = super()._write(changes, now_ms)
+        ended = [entry for entry, left in changes if entry.space & ELEMENTS and versions.is_dead(left)]
+        expired = [entry for entry in ended if pruning.has_expired(entry.value or b"", now_ms)]
+        for fields in by_space(expired).values():
+            self._tombstones.note_used(fields, self._store.buckets.of(fields[0].name))
+        return changes
