@@ -169,10 +169,21 @@ class FullNode(Node):
         self.keyspace = BucketRequests(
             batches, store, peers, self.hints, exact, self.listing, self.entropy, timeout_ms
         )
-        self.pauses = WritePauses(self.barrier, store, sync, peers, self.hints, self.meter, timeout_ms)
+        self.pauses = WritePauses(
+            self.barrier,
+            store,
+            sync,
+            peers,
+            self.hints,
+            self.meter,
+            timeout_ms,
+            before_reply=lambda name: self.conversions.yield_to_driver(name),
+        )
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
         participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)
-        self.conversions = Conversions(members, store, self.pauses, participant, flusher, records, peers)
+        self.conversions: Conversions = Conversions(
+            members, store, self.pauses, participant, flusher, records, peers
+        )
         self.bucket_changes = BucketChanges(
             members, store, sync, self.keyspace, flusher, records, self.pauses, self.conversions
         )

@@ -9,7 +9,7 @@ import msgspec
 
 from sadik.commands import transactions
 from sadik.features.collections.marks import WatchMarks
-from sadik.features.consistent import bucket, copying, expiry, following, term, voting
+from sadik.features.consistent import bucket, copying, expiry, following, hard_state, term, voting
 from sadik.features.consistent.bucket import ExactBucket
 from sadik.features.consistent.copying import CopyReceiver
 from sadik.features.consistent.hard_state import HardState
@@ -18,7 +18,6 @@ from sadik.features.consistent.replication import ExactReplication
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import MIXED, SOUND, Voter
 from sadik.ids import stamp_at
-from sadik.node.data.store import Store
 from sadik.node.ranges import digest_range
 from sadik.storage.log_files import SegmentWriter
 from tests.mutants.mutant import mutant, replaced
@@ -216,13 +215,13 @@ def a_write_leaves_the_mark() -> Iterator[None]:
 @mutant("A4", claims=("test_a_replica_has_the_records_of_its_position_after_a_crash",))
 def a_position_is_stored_before_its_records() -> Iterator[None]:
     """A step is two writes. After a crash between them, a replica lacks records of its position."""
-    store_step = Store.store_step
+    store_step = hard_state.store_step
 
-    def in_two(self: Any, batch: Any, removed: Any, system: Any) -> int:
-        ticket = store_step(self, None, (), system)
-        return store_step(self, batch, removed, []) if batch is not None or removed else ticket
+    def in_two(store: Any, batch: Any, removed: Any, system: Any) -> int:
+        ticket = store_step(store, None, (), system)
+        return store_step(store, batch, removed, []) if batch is not None or removed else ticket
 
-    with replaced(Store, "store_step", in_two):
+    with replaced(hard_state, "store_step", in_two):
         yield
 
 

@@ -190,7 +190,7 @@ def test_a_dry_run_names_what_the_import_leaves_out_and_writes_nothing(sadik, in
     assert (told["keys"], told["left_out_count"], told["shortages"]) == (done["keys"], 5, [])
     assert sorted(map(str, told["left_out"])) == sorted(map(str, done["left_out"]))
     assert [text.partition(":")[0] for text in told["advice"]] == ["bucket 0 gets keys of RQ"]
-    monkeypatch.setattr("sadik.node.room.INDEX_BYTES", 1 << 40)
+    monkeypatch.setattr("sadik.features.capacity.INDEX_BYTES", 1 << 40)
     assert "node n3 would need about" in sadik("import", "--dry-run", tmp_path / "dump.rdb").err
 
 
@@ -199,7 +199,7 @@ def test_an_import_without_room_is_refused_before_its_first_write(sadik, inside,
         for number in range(60):
             call("SET", f"k{number}", "x" * 100_000)
         call("SAVE")
-    monkeypatch.setattr("sadik.node.room.INDEX_BYTES", 1 << 40)
+    monkeypatch.setattr("sadik.features.capacity.INDEX_BYTES", 1 << 40)
     monkeypatch.setattr("sadik.cli.redis.survey._RECORD_BYTES", 1 << 30)
     ran = sadik("import", tmp_path / "dump.rdb")
     assert (ran.code != 0, "would need about" in ran.err, inside("DBSIZE")) == (True, True, 0)

@@ -20,6 +20,7 @@ from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
 from sadik.features.conversions.driver import ConversionProgress
+from sadik.features.operations.bucket_summaries import keys_by_copies, sample_buckets
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
 from sadik.node.buckets.registry import ELEMENTS
@@ -187,12 +188,12 @@ def report(
         open_files_max=open_files_max,
         is_open=_is_open(node.config),
         round_trips_ms=_round_trips_ms(node),
-        keys=list(node.buckets.keys_by_copies().items()),
+        keys=list(keys_by_copies(node.buckets, node.engine).items()),
         certificate_ends_ms=certificate_ends_ms,
         resp_cluster=str(cluster_port.address or "") if cluster_port else "",
         resp_cluster_is_local=cluster_port is not None and cluster_port.is_local,
-        health=health_of(node.members.view, node.buckets.samples().items()),
-        live_replicas=live_replicas_of(node.members.view, node.buckets.samples().items()),
+        health=health_of(node.members.view, sample_buckets(node.buckets).items()),
+        live_replicas=live_replicas_of(node.members.view, sample_buckets(node.buckets).items()),
         processes_wait=node.administration.processes.waits,
         exact=[summarize_roles(one) for one in node.exact.buckets.values()],
         losses=losses_of(node.exact.buckets.values()),

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from heapq import nlargest
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -17,7 +17,7 @@ from sadik.features.collections import stream_records as streams
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
-from sadik.node.buckets.facts import ELEMENTS
+from sadik.node.buckets.facts import ELEMENTS, SPARE_PREFIX
 from sadik.node.buckets.properties import policy_of
 
 _SHOWN_MAX: Final = 20
@@ -57,7 +57,9 @@ class QueueLength(NamedTuple):
 
 def largest_buckets(node: FullNode) -> list[BucketUsage]:
     engine, found = node.engine, []
-    for one in node.buckets.some(_SEEN_MAX):
+    for one in islice(node.buckets.by_name.values(), _SEEN_MAX):
+        if one.is_removed or one.name.startswith(SPARE_PREFIX):
+            continue
         size = engine.count_bytes(one.space) + engine.count_bytes(one.space | ELEMENTS)
         keys, evicted = engine.count(one.space), node.evictor.evicted[one.name]
         found.append(BucketUsage(one.name, keys, size, evicted, one.hits, one.misses))

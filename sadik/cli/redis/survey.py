@@ -10,6 +10,7 @@ from sadik.api.http.line_format import check_elements, check_length
 from sadik.commands.streams.stream_state import stream_items
 from sadik.config import SETTINGS
 from sadik.errors import LimitReached
+from sadik.features.capacity import shortage_of
 from sadik.node.room import Room
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
 
@@ -101,5 +102,5 @@ def shortages(
             room = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
             if part:
                 share = max(0.0, share / part - status["live_bytes"] / max(1, survey.size))
-            if shortage := room.shortage(share * survey.records, share * survey.size):
+            if shortage := shortage_of(room, share * survey.records, share * survey.size):
                 yield f"node {node['node']} {shortage}"

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import LimitReached
 from sadik.ids import NodeId
@@ -23,6 +24,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.kernels.buffers import Hasher
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.memory import MemoryLimit
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
 else:
     from sadik.sources import cclass, no_gc
 
+_SEARCH_KEYS: Final = 16
+_SEARCH_BYTES: Final = 4 * 1024 * 1024
 _PAGE_KEYS: Final = 2048
 """The number of elements that one step reads, in about a millisecond."""
 _FIRST_KEYS: Final = 64
@@ -207,7 +211,13 @@ class CollectionCache(WriteObserver):
         """Bring the collections of some packed digests into the processor's cache."""
         self._index.prefetch(digests)
 
-    def has_elements(self, record: Record) -> bool | None:
+    def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
+        if (known := self._has_cached_elements(record)) is not None:
+            return known
+        names = search_elements(self._engine, bucket, record, clock.wall_ms())
+        return any(name is not None for name in names)
+
+    def _has_cached_elements(self, record: Record) -> bool | None:
         view, cached = record.view, self.get(record.digest)
         if cached is None or (cached.collection.key, cached.collection.kind) != (record.name, view.kind):
             return None
@@ -429,3 +439,28 @@ class CollectionCache(WriteObserver):
             cached.collection.holder = None
         self._large.pop(digest[:8], None)
         self._index.discard(digest)
+
+
+def search_elements(
+    engine: Engine, bucket: Bucket, record: Record, now_ms: int, kind: int = 0
+) -> Iterator[bytes | None]:
+    """The names of a collection's live elements. None stands for a hidden one, or for some tombstones.
+
+    Args:
+        kind: The kind of the elements; by default that of the collection.
+    """
+    view = record.view
+    start = record.name + bytes((kind or view.kind,))
+    after, last = range_of(record.digest)
+    count, without = 1, (bucket.space,)
+    while after < last:
+        page = engine.scan_packed(after, last, count, _SEARCH_BYTES, without, dead=False)
+        if not page.taken:
+            yield None
+        for entry in engine.entries(bytes(page.digests)):
+            is_live = False
+            if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
+                shown = typed.look(entry.value, view.bottom, now_ms, True)
+                is_live = shown.value is not None or shown.total is not None
+            yield entry.name[len(start) :] if is_live else None
+        after, count = page.last, _SEARCH_KEYS

@@ -331,7 +331,7 @@ class HardState:
     ) -> None:
         if not self._is_saved:
             system.append((self._name, self._table()))
-        self._ticket = self.store.store_step(batch, removed, system)
+        self._ticket = store_step(self.store, batch, removed, system)
         self._is_saved = True
 
     async def durable(self) -> None:
@@ -374,3 +374,24 @@ class HardState:
         if batch.status.count(replica.MERGED) < batch.count:
             raise ProtocolError("an entry of an exact bucket holds an invalid version set")
         return batch
+
+
+def store_step(
+    store: Store, batch: columns.Batch | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
+) -> int:
+    """Write records and hard state atomically; returns the ticket. These records are in no Merkle tree."""
+    if has_listeners := store.changes.has_listeners:
+        store.changes.prepare(batch, removed)
+    try:
+        store.ticket_last = store.engine.write_step(batch, removed, system)
+    except StorageError as error:
+        store.refusal = error
+        raise
+    if has_listeners:
+        store.changes.tell(batch)
+    if batch is not None:
+        store.refusal = None
+        store.observer.update(batch)
+        store.deadlines.add(batch.count, batch.digests, batch.due)
+    store.observer.remove(removed)
+    return store.ticket_last

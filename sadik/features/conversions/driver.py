@@ -22,9 +22,10 @@ from sadik.comms.endpoint import all_replies
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
+from sadik.features.capacity import shortages
 from sadik.features.consistent.records import ExactRecords
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
-from sadik.features.conversions.participant import ConversionParticipant
+from sadik.features.conversions.participant import ConversionParticipant, source_of
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.messages import PauseReply
 from sadik.features.keyspace.pauses import WritePauses, being_converted
@@ -39,7 +40,6 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.room import shortages
 
 log = logging.getLogger("sadik.buckets")
 
@@ -125,7 +125,6 @@ class Conversions(Feature):
         self._retry_ns = 0
         self._progress: dict[bytes, WorkProgress] = {}
         participant.on_cancel.subscribe(self._cancel_here)
-        pauses.on_told = self._yield_to_driver
 
     def work_in_progress(self) -> list[WorkProgress]:
         return [conversion.work for conversion in self.progress()]
@@ -261,7 +260,7 @@ class Conversions(Feature):
             self.waits[name] = reason
             log.warning("the conversion of bucket %s waits: %s", repr(name)[1:], reason)
 
-    async def _yield_to_driver(self, name: bytes) -> None:
+    async def yield_to_driver(self, name: bytes) -> None:
         """End this node's work on a bucket before another driver begins."""
         known = self._record(name)
         if known.driver != self._me and not known.is_switching and (task := self._tasks.get(name)):
@@ -309,7 +308,7 @@ class Conversions(Feature):
             self._members.check_level(levels.GENERATIONS, "conversions of buckets with keys")
             own = replace(own, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         self._buckets.convert(name, own)
-        floor = self._buckets.source_of(name).floor
+        floor = source_of(self._buckets, name).floor
         try:
             return await (self._copy(name, own, floor) if copies else self._pause_empty(name, own))
         except SadikError as error:
@@ -319,7 +318,7 @@ class Conversions(Feature):
             if copies:
                 # The replies bring a flush that this node has not heard of.
                 await self._announce(name)
-                if self._buckets.source_of(name).floor != floor:
+                if source_of(self._buckets, name).floor != floor:
                     raise _Outdated("the bucket was flushed during each attempt") from error
             raise
 

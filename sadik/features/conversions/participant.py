@@ -7,10 +7,12 @@ conversion.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import BULK, Kind
@@ -31,9 +33,11 @@ from sadik.features.conversions.messages import (
 )
 from sadik.features.conversions.sender import SHARE_MIN, CopySender
 from sadik.ids import NodeId
+from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.view import View
-from sadik.node.buckets.facts import Bucket, ConversionPhase
+from sadik.node.buckets.facts import Bucket, ConversionPhase, StagedCopy, spare_of
+from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data import pages
 from sadik.node.data.store import Store
 from sadik.node.pace import Pace
@@ -163,7 +167,7 @@ class ConversionParticipant:
             case Action.PREPARE:
                 if copy.target.is_exact:
                     self._exact.prepare(copy.target, incarnation=copy.stamp, stamp=step.stamp)
-                await self._sync.on_disk(self._buckets.prepare(name))
+                await self._sync.on_disk(self._prepare(self._buckets.get(name)))
         return ConvertReply(sender.sent, sender.checked, is_copied, sender.stamp)
 
     def _check_layout(self, step: Step) -> None:
@@ -179,8 +183,10 @@ class ConversionParticipant:
             or name in self._copies
         ):
             raise Unavailable(f"node {self._peers.node} has called the conversion off")
-        ticket = self._buckets.stage(name)
-        source, target = self._buckets.source_of(name), self._buckets.staged_form(name)
+        ticket = self._buckets.update(
+            self._buckets.get(name), staged=StagedCopy(self._buckets.next_space(), stamp)
+        )
+        source, target = source_of(self._buckets, name), self._buckets.staged_form(name)
         sender = CopySender(
             source,
             target,
@@ -192,6 +198,12 @@ class ConversionParticipant:
         )
         self._copies[name] = _Copy(stamp, source, target, sender, self._store.engine.losses)
         return ticket
+
+    def _prepare(self, bucket: Bucket) -> int:
+        """Record that the staged copy is complete; returns the engine's ticket."""
+        assert bucket.conversion is not None
+        known = replace(bucket.conversion, phase=ConversionPhase.PREPARED)
+        return self._buckets.update(bucket, conversion=known, staged=bucket.staged._replace(is_prepared=True))
 
     async def _call(self, name: bytes, stamp: int, node: NodeId, order: Order) -> ConvertReply:
         return await self.endpoint.call(node, ConvertRequest(name, stamp, order), lane=BULK)
@@ -223,7 +235,7 @@ class ConversionParticipant:
                 )
             if batch.status.count(replica.MERGED, 0, batch.count) < batch.count:
                 raise ProtocolError("a page of a conversion holds an invalid version set")
-        store.store_staged(copy.target, batch, pages.split_digests(records.removed), stamp)
+        _store_staged(store, copy.target, batch, pages.split_digests(records.removed), stamp)
         return ConvertReply(stamp=stamp)
 
     def _check(self, check: Check) -> ConvertReply:
@@ -232,3 +244,32 @@ class ConversionParticipant:
         ).status
         same = len(status) - len(status.lstrip(bytes((replica.SAME,))))
         return ConvertReply(differing=same if same < len(status) else None)
+
+
+def source_of(buckets: BucketRegistry, name: bytes) -> Bucket:
+    """Return the bucket from which a conversion copies the keys."""
+    conversion = buckets.get(name).conversion
+    return buckets.get(spare_of(name) if conversion and conversion.are_keys_in_spare else name)
+
+
+def _store_staged(
+    store: Store, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
+) -> None:
+    """Change the staged copy of a bucket. ``stamp`` is the greatest one in the batch."""
+    if target.is_exact:
+        store.ticket_last = store.engine.write_step(batch, removed, ())
+    elif batch is None:
+        store.ticket_last = store.engine.remove_many(removed)
+    else:
+        if stamp <= store.hybrid.limit():
+            store.hybrid.advance(stamp)
+        if stamp >= store.bound.stamp:
+            store.bound.cover(stamp)
+        bucket = store.bucket(target.name)
+        bucket.newest = max(bucket.newest, stamp)
+        names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
+        store.ticket_last = store.engine.write_batch(
+            *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags
+        )
+    if batch is not None:
+        store.deadlines.add(batch.count, batch.digests, batch.due)

@@ -8,7 +8,7 @@ their clients' writes, report their timestamps, store the floor, and resume.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,11 +22,17 @@ from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, stamp_at
+from sadik.kernels import versions
 from sadik.members.membership import Membership
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.store import Store
+from sadik.node.ranges import LAST_DIGEST
+from sadik.storage.engine import Engine
 from sadik.storage.service import SyncService
 
+_PAGE_KEYS: Final = 512
+_PAGE_BYTES: Final = 4 * 1024 * 1024
 _HOLD_ATTEMPTS: Final = 3
 
 
@@ -165,7 +171,7 @@ class BucketFlusher:
             # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
             # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
             greatest = 0
-            for stamp in store.stamps_greatest(self._buckets.get(name)):
+            for stamp in highest_stamps(store.engine, self._buckets.get(name)):
                 greatest = max(greatest, stamp)
                 await asyncio.sleep(0)
             return max(store.hybrid.last, greatest)
@@ -202,3 +208,11 @@ def _no_answer(node: NodeId, error: SadikError) -> Unavailable:
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
     text = f"node {node} did not confirm the flush: {str(error).partition(';')[0]}"
     return Unavailable(text, maybe_applied=True)
+
+
+def highest_stamps(engine: Engine, bucket: Bucket) -> Iterator[int]:
+    """Scan a whole bucket, and yield the highest timestamp of each page."""
+    after = b""
+    while bucket.stored and (page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)):
+        after = page[-1].digest
+        yield max([versions.stamp_max(entry.value) for entry in page if entry.value is not None], default=0)

@@ -39,8 +39,8 @@ _HOLD_ROUND_TRIPS: Final = 2
 class WritePauses(Feature):
     """Asks other nodes to pause the writes to a bucket, and answers their requests.
 
-    Attributes:
-        on_told: Awaited with a bucket's name after its facts are merged, before the node answers.
+    Args:
+        before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
     """
 
     def __init__(
@@ -52,8 +52,9 @@ class WritePauses(Feature):
         hints: HintStore,
         meter: UsageMeter,
         timeout_ms: int,
+        before_reply: Callable[[bytes], Awaitable[None]],
     ) -> None:
-        self.on_told: Callable[[bytes], Awaitable[None]] | None = None
+        self._before_reply = before_reply
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -101,7 +102,8 @@ class WritePauses(Feature):
     def brake(self, bucket: Bucket, *, is_on: bool) -> None:
         """Pause the writes of this node's own clients to a cache, or end that pause."""
         if is_on != bucket.is_braked:
-            self._buckets.brake(bucket, is_on=is_on)
+            bucket.is_braked = is_on
+            self._buckets.update_pause(bucket)
             self.on_bucket(bucket.name)
 
     def mark(self) -> str:
@@ -161,8 +163,7 @@ class WritePauses(Feature):
         else:
             self.release_here(name)
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
-            if self.on_told is not None:
-                await self.on_told(name)
+            await self._before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("its requests under way do not end")
             if conversion.is_switching or not conversion.generation:
@@ -184,15 +185,20 @@ class WritePauses(Feature):
             lease.cancel()
         loop = asyncio.get_running_loop()
         self._leases[name, holder] = loop.call_later(self.lease_ms / 1000, self.release_here, name, holder)
-        self._buckets.hold(name, is_held=True)
+        self._update_hold(name)
         await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
 
     def release_here(self, name: bytes, holder: str = "") -> None:
         """End one hold. Writes resume when the bucket has no other holder."""
         if (lease := self._leases.pop((name, holder), None)) is not None:
             lease.cancel()
-            self._buckets.hold(name, is_held=any(held == name for held, _ in self._leases))
+            self._update_hold(name)
         self.on_bucket(name)
+
+    def _update_hold(self, name: bytes) -> None:
+        bucket = self._buckets.by_name[name]
+        bucket.is_held = any(held == name for held, _ in self._leases)
+        self._buckets.update_pause(bucket)
 
 
 def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:

@@ -17,7 +17,9 @@ import msgspec
 
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, Unavailable
+from sadik.features.capacity import shortages
 from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whole, warning
+from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.features.operations.rebalancing import MoveOverview
 from sadik.features.operations.status_documents import StatusDocuments
 from sadik.features.operations.stop_check import absences, losses, non_voters
@@ -34,7 +36,6 @@ from sadik.members.plan import LayoutPlan
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
-from sadik.node.room import shortages
 
 log = logging.getLogger("sadik.administration")
 
@@ -265,7 +266,7 @@ class Administration:
         down, behind = absences(members, overview, self._peers.limits.extra_ms())
         not_voting = non_voters(overview)
         layout = self._members.view.layout
-        buckets = {bucket: kind for kind, bucket in self._buckets.samples().items()}
+        buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
         buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
         buckets = buckets or {b"0": BucketProperties()}
         found = losses(name, layout, present - down.keys(), behind, buckets.items(), not_voting)
@@ -281,7 +282,7 @@ class Administration:
 
     def _named(self, bucket: bytes) -> str:
         """Name a bucket for a message, with the number of buckets that have the same properties."""
-        more = self._buckets.count_like(bucket)
+        more = count_like(self._buckets, bucket)
         return f"bucket {quote(bucket)}" + (f" and {more} like it" if more > 0 else "")
 
     def remove(self, node: str) -> dict[str, Any]:
@@ -356,7 +357,7 @@ class Administration:
         present = {zones[node] for node, up in zip(view.nodes, view.up, strict=True) if up or not force}
         if plan.refusal or present <= remaining:
             return plan
-        for properties, bucket in self._buckets.samples().items():
+        for properties, bucket in sample_buckets(self._buckets).items():
             sites = {*sites_of(properties.n)} if isinstance(properties.n, str) else set()
             if sites & present and not sites & remaining:
                 subject = f"{self._named(bucket)} (n={properties.n})" if names_buckets else "a bucket"

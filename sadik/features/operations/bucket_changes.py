@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
+import numpy as np
 
 from sadik.causality.resolvers import load_resolver
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
@@ -19,10 +20,10 @@ from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
 from sadik.members.copies import Copies, sites_of
 from sadik.members.membership import Membership
-from sadik.members.view import order_by
+from sadik.members.view import View, order_by
 from sadik.node import levels
 from sadik.node.buckets.facts import SPARE_PREFIX
-from sadik.node.buckets.key_placement import are_placed_alike, least_used
+from sadik.node.buckets.key_placement import are_placed_alike
 from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
@@ -164,7 +165,7 @@ class BucketChanges:
                 raise InvalidRequest(f"partition must be 0 to {count - 1}, not {properties.partition}")
             return properties
         others = [one.properties for name, one in self._buckets.together.items() if name != bucket]
-        partition = least_used(view, properties, others)
+        partition = _least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
     def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:
@@ -193,3 +194,29 @@ class BucketChanges:
 
 def _may_be_done(failure: BaseException) -> bool:
     return bool(getattr(failure, "maybe_applied", False))
+
+
+def _least_used(view: View, properties: BucketProperties, others: Iterable[BucketProperties]) -> int:
+    """Choose the partition for a bucket with ``together``, given the other buckets with that property.
+
+    Its first replica coordinates the fewest of them, and then its replicas hold the fewest. Both counts are
+    relative to a node's share of the partitions, so a larger node gets more.
+    """
+    nodes, primaries = len(view.nodes), view.targets(properties.n).primaries
+    if not primaries.size:
+        return 0
+    leads, holds, taken = np.zeros(nodes), np.zeros(nodes), np.zeros(len(primaries))
+    for other in others:
+        partition = (other.partition or 0) % len(primaries)
+        replicas = view.targets(other.n).primaries[partition]
+        leads[replicas[:1]] += 1
+        holds[replicas] += 1
+        taken[partition] += 1
+    shares = np.maximum(np.bincount(primaries[:, 0], minlength=nodes), 1)
+    # Shares that differ by a partition or two count as equal.
+    shares = np.maximum(np.round(8 * shares / shares.max()), 1)
+    by_holds, by_leads = (
+        ((holds + 1) / shares)[primaries].sum(axis=1),
+        ((leads + 1) / shares)[primaries[:, 0]],
+    )
+    return int(np.lexsort((taken, by_holds, by_leads))[0])

@@ -21,6 +21,7 @@ from typing import Final
 
 from sadik.env.clock import wall_ms
 from sadik.errors import CorruptRecord, LimitReached, SadikError, WrongType
+from sadik.features.collections.collection_cache import search_elements
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.remote_copies import CLOCKS, CollectionRef, RemoteCopies, Unloaded, Unread
 from sadik.features.collections.used import UsedElements
@@ -453,7 +454,8 @@ class Transaction(RecordOwner):
 
     def _find_live(self, owner: Record, elements: UsedElements) -> bool:
         """Look for a live element in the engine."""
-        for name in islice(self.store.search_elements(self.bucket, owner), _SEARCHED_MAX):
+        stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms())
+        for name in islice(stored, _SEARCHED_MAX):
             if name is not None:
                 record = self._element(owner, owner.kind, name)
                 if record.exists:
@@ -503,7 +505,8 @@ class Transaction(RecordOwner):
 
     def has_hidden(self, owner: Record, kind: int) -> bool:
         """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""
-        return any(name is not None for name in self.store.search_elements(self.bucket, owner, kind))
+        stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms(), kind)
+        return any(name is not None for name in stored)
 
     # Loans. The lent elements of a list are hidden.
 

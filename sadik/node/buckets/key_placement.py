@@ -6,10 +6,7 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Final
 
-import numpy as np
-
 from sadik.kernels.buffers import Hasher
-from sadik.members.view import View
 from sadik.node.buckets.properties import BucketProperties
 
 DATABASES: Final = tuple(b"%d" % number for number in range(16))
@@ -78,29 +75,3 @@ def _entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:
 def are_placed_alike(first: BucketProperties, second: BucketProperties) -> bool:
     """Return True if each key has the same digest under two sets of properties."""
     return _entry(b"", first) == _entry(b"", second)
-
-
-def least_used(view: View, properties: BucketProperties, others: Iterable[BucketProperties]) -> int:
-    """Choose the partition for a bucket with ``together``, given the other buckets with that property.
-
-    Its first replica coordinates the fewest of them, and then its replicas hold the fewest. Both counts are
-    relative to a node's share of the partitions, so a larger node gets more.
-    """
-    nodes, primaries = len(view.nodes), view.targets(properties.n).primaries
-    if not primaries.size:
-        return 0
-    leads, holds, taken = np.zeros(nodes), np.zeros(nodes), np.zeros(len(primaries))
-    for one in others:
-        partition = (one.partition or 0) % len(primaries)
-        replicas = view.targets(one.n).primaries[partition]
-        leads[replicas[:1]] += 1
-        holds[replicas] += 1
-        taken[partition] += 1
-    shares = np.maximum(np.bincount(primaries[:, 0], minlength=nodes), 1)
-    # Shares that differ by a partition or two count as equal.
-    shares = np.maximum(np.round(8 * shares / shares.max()), 1)
-    by_holds, by_leads = (
-        ((holds + 1) / shares)[primaries].sum(axis=1),
-        ((leads + 1) / shares)[primaries[:, 0]],
-    )
-    return int(np.lexsort((taken, by_holds, by_leads))[0])

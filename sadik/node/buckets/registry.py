@@ -14,7 +14,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from copy import copy
-from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -41,7 +40,6 @@ from sadik.node.buckets.facts import (
     compared_facts,
     gossiped_facts,
     rank_of,
-    spare_of,
     split_updates,
     stored_facts,
     with_updates,
@@ -218,7 +216,7 @@ class BucketRegistry:
         self.check_room(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
-            self._replace(bucket, stamp=bucket.stamp + 1, is_removed=False)
+            self.update(bucket, stamp=bucket.stamp + 1, is_removed=False)
         return bucket
 
     def check_room(self, name: bytes) -> None:
@@ -232,7 +230,7 @@ class BucketRegistry:
         if bucket is not None and bucket.stored:
             return bucket
         bucket = self.get(name)
-        bucket.space = self._next_space()
+        bucket.space = self.next_space()
         self.store(bucket)
         self.by_name[name] = bucket
         return bucket
@@ -250,7 +248,7 @@ class BucketRegistry:
             raise InvalidRequest("the bucket has just become exact; flush it again")
         before = copy(bucket)
         bucket.floor = max(bucket.floor, stamp)
-        bucket.space = self._next_space()
+        bucket.space = self.next_space()
         try:
             ticket = self.store(bucket)
         except BaseException:
@@ -307,7 +305,7 @@ class BucketRegistry:
         properties = msgspec.structs.replace(properties, **dict.fromkeys(off, msgspec.UNSET))
         bucket = self.for_write(name)
         facts["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
-        return self._replace(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
+        return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
         """Fill in the properties that keep their values when a change leaves them out.
@@ -339,25 +337,12 @@ class BucketRegistry:
         """
         bucket = self.for_merge(name)
         stamp = max(stamp, bucket.stamp + 1)
-        return self._replace(bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True)
+        return self.update(bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True)
 
     def convert(self, name: bytes, conversion: Conversion) -> int:
         """Record a step of a conversion; returns the engine's ticket. Raises as ``for_write``."""
         self.check_room(name)
-        return self._replace(self.for_merge(name), conversion=conversion)
-
-    def source_of(self, name: bytes) -> Bucket:
-        """The bucket from which a conversion copies the keys."""
-        bucket = self.get(name)
-        return (
-            self.get(spare_of(name)) if bucket.conversion and bucket.conversion.are_keys_in_spare else bucket
-        )
-
-    def stage(self, name: bytes) -> int:
-        """Give the conversion of a bucket a space for its copy; returns the engine's ticket."""
-        bucket = self.by_name[name]
-        assert bucket.conversion is not None
-        return self._replace(bucket, staged=StagedCopy(self._next_space(), bucket.conversion.stamp))
+        return self.update(self.for_merge(name), conversion=conversion)
 
     def staged_form(self, name: bytes) -> Bucket:
         """A bucket as it will be after the switch to its staged copy."""
@@ -374,24 +359,6 @@ class BucketRegistry:
         copies = [bucket.staged for bucket in self.converted.values() if bucket.staged.stamp]
         return [one.space | part for one in copies for part in (0, ELEMENTS)]
 
-    def prepare(self, name: bytes) -> int:
-        """Record that a staged copy is whole; returns the engine's ticket."""
-        bucket = self.by_name[name]
-        assert bucket.conversion is not None
-        conversion = msgspec.structs.replace(bucket.conversion, phase=ConversionPhase.PREPARED)
-        return self._replace(bucket, conversion=conversion, staged=bucket.staged._replace(is_prepared=True))
-
-    def hold(self, name: bytes, *, is_held: bool) -> None:
-        """Pause the writes of clients to a stored bucket in this run of the node, or end that pause."""
-        bucket = self.by_name[name]
-        bucket.is_held = is_held
-        self._note_pause(bucket)
-
-    def brake(self, bucket: Bucket, *, is_on: bool) -> None:
-        """Pause or resume the writes of clients to a cache that is too full."""
-        bucket.is_braked = is_on
-        self._note_pause(bucket)
-
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
         """Set a bucket's N, as of the layout with this mark. Quorums above the new N are reset.
 
@@ -405,9 +372,9 @@ class BucketRegistry:
         most = count_of(n)
         beyond = dict.fromkeys(it for it, one in quorums.items() if isinstance(one, int) and one > most)
         properties = msgspec.structs.replace(bucket.properties, n=n, **beyond)
-        self._replace(bucket, properties=properties, resized=mark)
+        self.update(bucket, properties=properties, resized=mark)
 
-    def _replace(self, bucket: Bucket, **facts: Any) -> int:
+    def update(self, bucket: Bucket, **facts: Any) -> int:
         """Change attributes of a stored bucket, and store it; returns the engine's ticket."""
         before = copy(bucket)
         for name, value in facts.items():
@@ -417,11 +384,11 @@ class BucketRegistry:
         conversion, staged = bucket.conversion, before.staged
         if is_switched:
             is_whole = staged.is_prepared and bucket.generation == before.generation + 1
-            bucket.space = staged.space if is_whole else self._next_space()
+            bucket.space = staged.space if is_whole else self.next_space()
             bucket.staged = StagedCopy(self._space_last)
         elif is_exact != before.is_exact or (is_exact and bucket.life != before.life):
             # A new space hides earlier writes, because all replicas must begin without records.
-            bucket.space, bucket.floor = self._next_space(), 0
+            bucket.space, bucket.floor = self.next_space(), 0
         if conversion and (
             conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
         ):
@@ -497,7 +464,7 @@ class BucketRegistry:
         ):
             facts["conversion"] = entry.conversion
         if facts:
-            self._replace(bucket, **facts)
+            self.update(bucket, **facts)
         if entry.floor > bucket.floor and not bucket.is_exact and entry.generation == bucket.generation:
             self.raise_floor(entry.name, entry.floor)
             changed = True
@@ -513,33 +480,11 @@ class BucketRegistry:
             one for one in self.names() if not (self.by_name[one].is_removed or one.startswith(SPARE_PREFIX))
         ]
 
-    def some(self, count: int) -> list[Bucket]:
-        """Up to ``count`` of the listed buckets. Their number does not change the cost."""
-        first = islice(self.by_name.values(), count)
-        return [one for one in first if not (one.is_removed or one.name.startswith(SPARE_PREFIX))]
-
     def kinds(self) -> set[BucketProperties]:
         """The distinct sets of properties of all buckets. The result is cached."""
         if self._kinds is None:
             self._kinds = {bucket.properties for bucket in self.by_name.values()}
         return self._kinds
-
-    def samples(self) -> dict[BucketProperties, bytes]:
-        """The name of one bucket for each distinct set of properties. Cost: O(buckets)."""
-        return {_kind_of(bucket): name for name, bucket in reversed(self.by_name.items())}
-
-    def count_like(self, name: bytes) -> int:
-        """The number of other buckets with the same properties. Cost: O(buckets)."""
-        kind = _kind_of(self.get(name))
-        return sum(_kind_of(bucket) == kind for bucket in self.by_name.values()) - 1
-
-    def keys_by_copies(self) -> dict[Copies, int]:
-        """Keys stored here, by the N of their buckets. Cost: O(buckets)."""
-        found: dict[Copies, int] = {}
-        for bucket in self.by_name.values():
-            n = bucket.properties.n
-            found[n] = found.get(n, 0) + self._engine.count(bucket.space)
-        return found
 
     def copies(self, space: int = 0) -> set[Copies]:
         """The N of the bucket in a space. Without such a bucket: the N of all buckets, and the default."""
@@ -547,7 +492,8 @@ class BucketRegistry:
             return {owner.properties.n}
         return {properties.n for properties in self.kinds()} | {DEFAULTS.n}
 
-    def _next_space(self) -> int:
+    def next_space(self) -> int:
+        """Allocate an unused space."""
         self._space_last += 1
         return self._space_last
 
@@ -579,9 +525,10 @@ class BucketRegistry:
         _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
         if bucket.name in self.caches:
             self.on_caches()
-        self._note_pause(bucket)
+        self.update_pause(bucket)
 
-    def _note_pause(self, bucket: Bucket) -> None:
+    def update_pause(self, bucket: Bucket) -> None:
+        """Pause or resume the writes of clients, after ``is_held`` or ``is_braked`` has changed."""
         bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
         _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
@@ -592,9 +539,3 @@ def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -
         index[bucket.name] = bucket
     else:
         index.pop(bucket.name, None)
-
-
-def _kind_of(bucket: Bucket) -> BucketProperties:
-    """The properties of a bucket without ``slots`` and ``updates=one``, which change no quorum."""
-    properties, _ = split_updates(bucket.properties)
-    return msgspec.structs.replace(properties, slots=msgspec.UNSET) if properties.slots else properties

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from sadik.env.clock import Clock
 from sadik.kernels import batch as columns
+from sadik.node.buckets.facts import Bucket
 from sadik.node.data.records import Record
 
 
@@ -26,6 +28,6 @@ class WriteObserver:
     def clear(self) -> None:
         """Drop all state, because a whole bucket was replaced."""
 
-    def has_elements(self, record: Record) -> bool | None:
-        """Tell whether a key has live elements, or return None if the engine must be searched."""
-        return None
+    def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
+        """Return True if this replica has a live element of a key."""
+        return False

@@ -7,21 +7,21 @@ The class knows buckets, stamps and the actor, but no clients, peers or quorums.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from sadik.causality.clock import WALL_MS_MAX, HybridClock
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.listeners import Listeners
-from sadik.errors import LimitReached, StorageError
+from sadik.errors import LimitReached
 from sadik.kernels import batch as columns
-from sadik.kernels import typed, versions
+from sadik.kernels import versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.batch_store import BatchStore
 from sadik.node.data.items import HashedKey, Item, digest_in
 from sadik.node.data.records import Record
-from sadik.node.ranges import LAST_DIGEST, range_of
+from sadik.node.ranges import range_of
 from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
 Address = tuple[bytes, ...]
@@ -30,8 +30,6 @@ Address = tuple[bytes, ...]
 BucketAddress = tuple[Bucket, *tuple[bytes, ...]]
 """An address that has the ``Bucket`` object in place of the bucket's name."""
 
-_PAGE_KEYS = 512
-_SEARCH_KEYS = 16
 _PAGE_BYTES = 4 * 1024 * 1024
 
 
@@ -66,64 +64,6 @@ class Store(BatchStore):
         self.proven = 0
         self.on_ended: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_gap: Listeners[[]] = Listeners()
-
-    def stamps_greatest(self, bucket: Bucket) -> Iterator[int]:
-        """The greatest stamp in each page of a bucket.
-
-        This walks through the whole bucket, so the caller should let other work run between the pages.
-        """
-        after = b""
-        while bucket.stored and (
-            page := self.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, bucket.space)
-        ):
-            after = page[-1].digest
-            yield max(
-                [versions.stamp_max(entry.value) for entry in page if entry.value is not None], default=0
-            )
-
-    # Batches.
-
-    def store_step(
-        self, batch: columns.Batch | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
-    ) -> int:
-        """``Engine.write_step`` for an exact bucket, whose records are in no Merkle tree."""
-        if has_listeners := self.changes.has_listeners:
-            self.changes.prepare(batch, removed)
-        try:
-            self.ticket_last = self.engine.write_step(batch, removed, system)
-        except StorageError as error:
-            self.refusal = error
-            raise
-        if has_listeners:
-            self.changes.tell(batch)
-        if batch is not None:
-            self.refusal = None
-            self.observer.update(batch)
-            self.deadlines.add(batch.count, batch.digests, batch.due)
-        self.observer.remove(removed)
-        return self.ticket_last
-
-    def store_staged(
-        self, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
-    ) -> None:
-        """Change the staged copy of a bucket. ``stamp`` is the greatest one in the batch."""
-        if target.is_exact:
-            self.ticket_last = self.engine.write_step(batch, removed, ())
-        elif batch is None:
-            self.ticket_last = self.engine.remove_many(removed)
-        else:
-            if stamp <= self.hybrid.limit():
-                self.hybrid.advance(stamp)
-            if stamp >= self.bound.stamp:
-                self.bound.cover(stamp)
-            bucket = self.bucket(target.name)
-            bucket.newest = max(bucket.newest, stamp)
-            names = batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths
-            self.ticket_last = self.engine.write_batch(
-                *names, batch.sets, batch.set_offsets, batch.spaces, batch.flags
-            )
-        if batch is not None:
-            self.deadlines.add(batch.count, batch.digests, batch.due)
 
     # Version sets from other nodes, and for them.
 
@@ -239,38 +179,12 @@ class Store(BatchStore):
         return record
 
     def may_have_elements(self, bucket: Bucket, name: bytes) -> bool:
-        """Whether any record is stored in the digest range of a key's elements."""
+        """Return True if any record is stored in the digest range of a key's elements."""
         after, last = range_of(digest_in(bucket, name))
         return bool(self.engine.scan(after, last, 1, _PAGE_BYTES, bucket.space | ELEMENTS))
 
     def has_elements(self, record: Record) -> bool:
-        """Whether this node holds a live element of a collection (``RecordOwner``)."""
-        if (known := self.observer.has_elements(record)) is not None:
-            return known
-        bucket = self.buckets.get(record.bucket)
-        return any(name is not None for name in self.search_elements(bucket, record))
-
-    def search_elements(self, bucket: Bucket, record: Record, kind: int = 0) -> Iterator[bytes | None]:
-        """The names of a collection's live elements. None stands for a hidden one, or for some tombstones.
-
-        Args:
-            kind: The kind of the elements; by default that of the collection.
-        """
-        view, now_ms = record.view, self.clock.wall_ms()
-        start = record.name + bytes((kind or view.kind,))
-        after, last = range_of(record.digest)
-        count, without = 1, (bucket.space,)
-        while after < last:
-            page = self.engine.scan_packed(after, last, count, _PAGE_BYTES, without, dead=False)
-            if not page.taken:
-                yield None
-            for entry in self.engine.entries(bytes(page.digests)):
-                is_live = False
-                if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
-                    shown = typed.look(entry.value, view.bottom, now_ms, True)
-                    is_live = shown.value is not None or shown.total is not None
-                yield entry.name[len(start) :] if is_live else None
-            after, count = page.last, _SEARCH_KEYS
+        return self.observer.has_elements(record, self.buckets.get(record.bucket), self.clock)
 
     def too_much(self, bytes_max: int = 0) -> LimitReached:
         """The refusal of a request whose keys hold more than a limit, by default ``read_bytes_max``."""
@@ -287,11 +201,7 @@ class Store(BatchStore):
         return self.commit_batch(self.batch_of(changed), changed) if changed else 0
 
     def remove(self, entries: Sequence[Entry]) -> None:
-        """Forget keys that have no value left, all or none of them.
-
-        Raises:
-            StorageError: They are still there.
-        """
+        """Remove records that have no value left. After a ``StorageError`` none is removed."""
         if not entries:
             return
         gone = [entry.digest for entry in entries]

@@ -11,7 +11,6 @@ from sadik.errors import StorageFull
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.records import Clear
 from sadik.features.consistent.sessions import ReplicaSession
-from sadik.node.data.store import Store
 from sadik.sim.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
@@ -125,7 +124,7 @@ def test_a_start_with_accept_loss_fails_if_the_disk_does_not_take_the_new_life(m
             await one.stop("n2")
             accept_loss(one, "n2", True)
             with monkeypatch.context() as patch:
-                patch.setattr(Store, "store_step", refuse)
+                patch.setattr("sadik.features.consistent.hard_state.store_step", refuse)
                 with pytest.raises(StorageFull):
                     await one.open("n2")
 

@@ -10,7 +10,7 @@ import pytest
 
 from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.conversions.messages import ConvertReply
-from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.facts import StagedCopy, spare_of
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.room import Room
 from tests.features.conversions.scripted_members import NODES, TAGS, Members, fail
@@ -255,7 +255,7 @@ async def test_a_driver_stops_before_it_confirms_a_phase_of_another_one(phase, d
     task = await members.begin(phase)
     members.hear(phase, driver=driver)
     running = len(asyncio.all_tasks())
-    await members.on_told(BUCKET)
+    await members.driver.yield_to_driver(BUCKET)
     assert (len(asyncio.all_tasks()) < running) == yields
     with pytest.raises(Unavailable, match="at the same time") if yields else nullcontext():
         await task
@@ -297,7 +297,8 @@ async def test_an_abandoned_conversion_is_ended_only_by_a_node_that_may_decide(
     if driver == "removed":
         members.present.remove("n2")
     if part == "staged":
-        members.buckets.stage(BUCKET)
+        staged = StagedCopy(members.buckets.next_space(), members.bucket.conversion.stamp)
+        members.buckets.update(members.bucket, staged=staged)
     elif part == "joining":
         members.view.me = -1
     elif part == "second":

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from sadik.api.supervision.arrangement import Arrangement
+from sadik.features.operations.bucket_summaries import keys_by_copies
 from sadik.ids import node_of, process_name
 from sadik.settings import Address
 from sadik.sim.outside import SeededEntropy
@@ -75,4 +76,6 @@ async def values(one: Cluster, name: str = "n1") -> list[bytes | None]:
 def held(one: Cluster, node: str) -> dict[str, int]:
     """The number of keys that each running process of a node stores."""
     names = sorted(name for name in one.lives if node_of(name) == node)
-    return {name: sum(one.node(name).buckets.keys_by_copies().values()) for name in names}
+    return {
+        name: sum(keys_by_copies(one.node(name).buckets, one.node(name).engine).values()) for name in names
+    }

@@ -16,6 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageFull
+from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.kernels import digest, versions
 from sadik.node.buckets import registry as buckets
 from sadik.node.buckets.facts import Bucket, stored_facts
@@ -350,8 +351,8 @@ def test_buckets_of_one_kind_are_told_by_the_first_one() -> None:
         registry.for_write(name)
     strict = BucketProperties(w=3)
     registry.set_properties(b"strict", strict, 5)
-    assert registry.samples() == {BucketProperties(): b"0", strict: b"strict"}
-    assert [registry.count_like(name) for name in (b"0", b"strict", b"new")] == [2, 0, 2]
+    assert sample_buckets(registry) == {BucketProperties(): b"0", strict: b"strict"}
+    assert [count_like(registry, name) for name in (b"0", b"strict", b"new")] == [2, 0, 2]
 
 
 def test_a_copy_of_a_bucket_has_all_of_its_facts() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from sadik.causality.clock import HybridClock
 from sadik.errors import ClockError
+from sadik.features.keyspace.flushing import highest_stamps
 from sadik.ids import stamp_at
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.stamps import StampBound
@@ -41,7 +42,7 @@ def put(store: Store, payload: bytes) -> None:
 
 
 def greatest(store: Store) -> int:
-    return max(store.stamps_greatest(store.buckets.get(b"0")), default=0)
+    return max(highest_stamps(store.engine, store.buckets.get(b"0")), default=0)
 
 
 def value(store: Store) -> bytes:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from sadik.errors import StorageFull
+from sadik.features.collections.collection_cache import search_elements
 from sadik.ids import stamp_at
 from sadik.kernels import typed
 from sadik.node.data import amounts
@@ -81,7 +82,8 @@ class Replica:
         self.store.commit(records)
 
     def search(self) -> list[bytes | None]:
-        return list(self.store.search_elements(self.store.buckets.get(BUCKET), record_of(self.store, b"h")))
+        bucket, record = self.store.buckets.get(BUCKET), record_of(self.store, b"h")
+        return list(search_elements(self.store.engine, bucket, record, self.wall.wall_ms()))
 
     def fields(self) -> set[bytes]:
         return set(filter(None, self.search()))

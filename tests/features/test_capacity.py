@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.node.room import INDEX_BYTES, Amount, Room, Usage, shortages
+from sadik.features.capacity import INDEX_BYTES, shortages
+from sadik.node.room import Amount, Room, Usage
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import set_properties
 from tests.node.cluster import run
