@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from sadik.config import NodeConfig
+from sadik.env.slow_links import cut_sites
 from sadik.features.access.users import UserRegistry
 from sadik.features.caches.evictor import Evictor
 from sadik.features.capabilities import Capabilities
@@ -207,5 +209,6 @@ class FullNode(Node):
             wait_hints=self.replay.wait,
             sync_layout=self.cluster_state.sync_layout,
             passed_over=self.takeover.reasons,
+            cut_sites=partial(cut_sites, self.config.slow_links),
             timeout_ms=timeout_ms,
         )

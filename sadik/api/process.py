@@ -46,7 +46,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.env.names import HostNames
 from sadik.env.service_manager import notify
-from sadik.env.slow_links import SlowLinks, cut_sites
+from sadik.env.slow_links import SlowLinks
 from sadik.env.worker import ThreadWorker
 from sadik.features.access.quotas import Quotas
 from sadik.metrics.registry import Registry
@@ -192,8 +192,6 @@ async def assemble(
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
             cluster_port=resp.cluster,
         )
-        node.administration.overview = overview.shared
-        node.administration.cut_sites = partial(cut_sites, config.slow_links)
         whole_node.serve(node.administration, node.about, registry)
         cleanup.callback(overview.stop)
         backups = backups_of(node, resp, files, entropy, worker)
@@ -209,6 +207,7 @@ async def assemble(
             values=resp.values,
             clock=clock,
             administration=node.administration,
+            overview=overview,
             backups=backups,
             certificates=certificates,
             logins=logins,

@@ -7,6 +7,7 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 from sadik.api.http import HttpLimits, HttpServer
@@ -153,6 +154,7 @@ async def serving(limits: HttpLimits | None = None, secret: bytes | None = None)
         values=coordinator,
         limits=limits,
         administration=cluster,
+        overview=SimpleNamespace(shared=cluster.overview, history=SimpleNamespace(document=cluster.history)),
         backups=backups,
         tracer=Tracer("n1", "default", SystemClock(), SystemEntropy()),
         logins=known,

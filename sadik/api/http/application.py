@@ -67,6 +67,7 @@ from sadik.node.coordinator.readiness import Readiness
 from sadik.node.quorums.options import RequestOptions, parse_options
 
 if TYPE_CHECKING:
+    from sadik.api.overview.overview import OverviewService
     from sadik.features.access.quotas import Allowance, Quotas
     from sadik.features.operations.administration import Administration
     from sadik.kernels import versions
@@ -98,6 +99,7 @@ class Application:
         listing: BucketLister,
         readiness: Readiness,
         administration: Administration | None,
+        overview: OverviewService | None,
         *,
         registry: Registry,
         instruments: HttpInstruments,
@@ -120,7 +122,7 @@ class Application:
         self._keyspace = keyspace
         self._listing = listing
         self._readiness = readiness
-        self._administration = administration
+        self._administration, self._overview = administration, overview
         self._registry = registry
         self._instruments = instruments
         self._clock = clock
@@ -351,7 +353,9 @@ class Application:
                 return _file(request, target.key.decode(errors="replace"))
             case Route.CAN_STOP:
                 query = parse_query(target.query)
-                return _json(await operator_routes.can_stop(self._administration, query, user))
+                return _json(
+                    await operator_routes.can_stop(self._administration, self._overview, query, user)
+                )
             case route:
                 return await self._operator_route(request, route, reservation, user)
 
@@ -476,7 +480,9 @@ class Application:
         self, request: web.BaseRequest, route: Route, reservation: Reservation, user: User
     ) -> web.Response:
         body = await self._json_body(request, self._limits.document_bytes_max, reservation)
-        document = await operator_routes.answer(self._administration, route, request.method, body, user)
+        document = await operator_routes.answer(
+            self._administration, self._overview, route, request.method, body, user
+        )
         return _json(document)
 
 

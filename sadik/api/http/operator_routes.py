@@ -22,6 +22,7 @@ from sadik.errors import InvalidRequest
 from sadik.features.access.rights import Right, User
 
 if TYPE_CHECKING:
+    from sadik.api.overview.overview import OverviewService
     from sadik.features.operations.administration import Administration
 
 WAIT_MS_DEFAULT: Final = 60_000
@@ -103,7 +104,12 @@ _BodyT = TypeVar("_BodyT", bound=RequestBody)
 
 
 async def answer(
-    administration: Administration | None, route: Route, method: str, body: bytes, user: User
+    administration: Administration | None,
+    overview: OverviewService | None,
+    route: Route,
+    method: str,
+    body: bytes,
+    user: User,
 ) -> Mapping[str, Any]:
     """The document that answers a request for one of the operator routes.
 
@@ -115,10 +121,10 @@ async def answer(
         raise _no_cluster()
     steer = partial(whole_node.steer, administration)
     match route:
-        case Route.OVERVIEW:
-            return await administration.overview()
-        case Route.HISTORY:
-            return administration.history()
+        case Route.OVERVIEW | Route.HISTORY:
+            if overview is None:
+                raise _no_cluster()
+            return await overview.shared() if route is Route.OVERVIEW else overview.history.document()
         case Route.MEMBERS:
             return await steer("members")
         case Route.REMOVE:
@@ -164,7 +170,10 @@ async def answer(
 
 
 async def can_stop(
-    administration: Administration | None, query: Sequence[tuple[str, str]], user: User
+    administration: Administration | None,
+    overview: OverviewService | None,
+    query: Sequence[tuple[str, str]],
+    user: User,
 ) -> Mapping[str, Any]:
     """Answer whether the node in the query may stop now. The default is this node.
 
@@ -173,12 +182,12 @@ async def can_stop(
         InvalidRequest: The query is invalid, or names no member.
         Unavailable: The node must not stop now.
     """
-    if administration is None:
+    if administration is None or overview is None:
         raise _no_cluster()
     names = [text for name, text in query if name == "node"]
     if len(names) != len(query) or len(names) > 1:
         raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME, and nothing else")
-    return await administration.can_stop("".join(names), user.may(Right.READ_ALL))
+    return administration.can_stop("".join(names), await overview.shared(), user.may(Right.READ_ALL))
 
 
 def _no_cluster() -> ProblemError:

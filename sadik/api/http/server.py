@@ -29,6 +29,7 @@ from sadik.metrics import Registry
 from sadik.settings import Address
 
 if TYPE_CHECKING:
+    from sadik.api.overview.overview import OverviewService
     from sadik.features.access.quotas import Quotas
     from sadik.features.operations.administration import Administration
 
@@ -45,7 +46,7 @@ class HttpServer:
         run: Runs commands of the Redis protocol, for values that have a type.
         registry: Gets the server's instruments; ``/metrics`` shows all of it.
         limits: Replace those that follow from ``config``.
-        administration: Runs operator commands; without it their routes answer 404.
+        administration, overview: Serve operator commands and reports; without them their routes answer 404.
         backups: Serves backups; without it their routes answer 404.
         logins: Tells who a client is.
         quotas: Limits of users and buckets; without it there are none.
@@ -66,6 +67,7 @@ class HttpServer:
         clock: Clock | None = None,
         limits: HttpLimits | None = None,
         administration: Administration | None = None,
+        overview: OverviewService | None = None,
         backups: Backups | None = None,
         certificates: Certificates | None = None,
         logins: Logins,
@@ -99,6 +101,7 @@ class HttpServer:
             node.listing,
             node.readiness,
             administration,
+            overview,
             registry=registry,
             instruments=self.instruments,
             clock=clock or SystemClock(),

@@ -88,7 +88,6 @@ class OverviewService:
         self._sampler = CounterSampler(clock, node.instruments, requests, errors)
         self.history = RecentHistory(node, clock, self._sampler)
         self._sampler.on_look = self.history.look
-        node.administration.history = self.history.document
         self._started_ms = clock.wall_ms()
         self._own_report: tuple[int, NodeReport] | None = None
         self._cached: tuple[int, dict[str, Any]] = (-SHARED_NS, {})

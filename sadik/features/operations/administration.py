@@ -48,16 +48,10 @@ class Administration:
     """Commands of an operator, carried out by this node for the whole cluster.
 
     Attributes:
-        overview: Gives reports of all nodes. The API layer sets it.
-        cut_sites: Splits or heals a demo. The API layer sets it.
-        history: Gives the last hour of the cluster. Set by the overview.
+        cut_sites: Partitions or heals the sites of a demo.
         processes: The other processes of this node. Hints, repair and leaving are those of this process
             alone.
     """
-
-    overview: Callable[[], Awaitable[dict[str, Any]]]
-    history: Callable[[], dict[str, Any]]
-    cut_sites: Callable[[list[str]], dict[str, Any]]
 
     def __init__(
         self,
@@ -72,8 +66,10 @@ class Administration:
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
         passed_over: Callable[[], Mapping[NodeId, str]],
+        cut_sites: Callable[[list[str]], dict[str, Any]],
         timeout_ms: int,
     ) -> None:
+        self.cut_sites = cut_sites
         self._members = members
         self._passed_over = passed_over
         self._about = about
@@ -247,8 +243,8 @@ class Administration:
         await self._sync_layout()
         return self.layout()
 
-    async def can_stop(self, node: str, names_buckets: bool = True) -> dict[str, Any]:
-        """Check whether a node may be stopped now, by the recent reports of all nodes.
+    def can_stop(self, node: str, overview: dict[str, Any], names_buckets: bool = True) -> dict[str, Any]:
+        """Check whether a node may be stopped now, given a recent overview of the cluster.
 
         Args:
             node: Empty for this one.
@@ -258,7 +254,6 @@ class Administration:
             Unavailable: Some bucket would lose a quorum.
         """
         name = NodeId(node or node_of(self._members.me))
-        overview = await self.overview()
         present = self._members.present()
         if name not in present:
             raise InvalidRequest(f"node {name} is no member of the cluster")

@@ -327,11 +327,12 @@ class Collector:
     def _prune_set(
         self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
     ) -> bytes:
-        oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
+        entries, values = decoded
+        oldest, past, aged = self._horizons(values, now_ms, by_age)
         limits = {"floor": bucket.floor, "now_ms": now_ms, "tombstone_horizon": oldest, "entry_horizon": past}
         if typed.is_typed(stored):
-            return pruning.prune_key(stored, *decoded, **limits, fold_horizon=aged)
-        return collect(stored, *decoded, **limits, lww=bucket.properties.lww)
+            return pruning.prune_key(stored, entries, values, **limits, fold_horizon=aged)
+        return collect(stored, entries, values, **limits, lww=bucket.properties.lww)
 
     def _horizons(self, values: Sequence[versions.Value], now_ms: int, by_age: bool) -> tuple[int, int, int]:
         """Return the horizons of a key's tombstones and clock entries, and the horizon without a proof."""

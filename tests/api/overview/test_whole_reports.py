@@ -23,28 +23,28 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
             await fill(one)
             made = {name: overview_of(one, name) for name in one.lives}
             asked = one.node("n2~2").administration
-            asked.overview = made["n2~2"].document
+            current = made["n2~2"].document
             await one.pass_s(5)
-            document = await asked.overview()
+            document = await current()
             nodes = by_name(document)
             assert (document["node"], [*nodes], texts(document)) == ("n2", ["n1", "n2", "n3"], [])
             assert [node["report"]["status"]["keys"] for node in nodes.values()] == [len(KEYS)] * 3
             each = {it["node"]: it["report"]["status"]["keys"] for it in nodes["n1"]["processes"]}
             assert (each, document["total"]["keys"]) == (held(one, "n1"), len(KEYS))
             assert [part["node"] for part in document["moves"]["nodes"]] == [*nodes]
-            assert await asked.can_stop("") == {"node": "n2", "can_stop": True}
+            assert asked.can_stop("", await current()) == {"node": "n2", "can_stop": True}
 
             one.node("n2").administration.processes.waits = "n4 cannot be reached"
             made["n1~3"].stop()
             one.crash("n1~3")
             await one.pass_s(2)
-            assert texts(await asked.overview()) == [
+            assert texts(await current()) == [
                 "Node n1 is missing 1 of its 3 processes: n1~3",
                 "Node n2 is waiting to change its process count: n4 cannot be reached",
             ]
-            assert (await asked.can_stop("n1"))["can_stop"]
+            assert asked.can_stop("n1", await current())["can_stop"]
             with pytest.raises(Unavailable, match=r"1 live replica in 5 of 16 partitions .*; n1~3 is down"):
-                await asked.can_stop("n2")
+                asked.can_stop("n2", await current())
             for overview in made.values():
                 overview.stop()
 
@@ -57,11 +57,11 @@ def test_a_single_node_is_no_warning_and_may_not_stop() -> None:
             await arrange(one, n1=2)
             made = {name: overview_of(one, name) for name in one.lives}
             asked = one.node("n1").administration
-            asked.overview = made["n1"].document
+            current = made["n1"].document
             await one.pass_s(5)
-            assert texts(await asked.overview()) == []
+            assert texts(await current()) == []
             with pytest.raises(Unavailable, match=r"leaves bucket 0 with 0 live replicas \(it needs 1\)$"):
-                await asked.can_stop("n1")
+                asked.can_stop("n1", await current())
             for overview in made.values():
                 overview.stop()
 

@@ -52,10 +52,10 @@ def stored_elements(nodes: Nodes, name: str) -> int:
 
 async def can_stop(nodes: Nodes, name: str) -> bool:
     for other, life in nodes.lives.items():
-        if not hasattr(life.node.administration, "overview"):
-            life.node.administration.overview = overview_of(nodes, other).document
+        if not hasattr(life, "overview"):
+            life.overview = overview_of(nodes, other).document
     try:
-        await nodes.node(name).administration.can_stop(name)
+        nodes.node(name).administration.can_stop(name, await nodes.lives[name].overview())
     except Unavailable:
         return False
     return True

@@ -118,13 +118,12 @@ def test_can_stop_counts_only_primaries_that_vote():
         async with exact_cluster(5) as one:
             made = {name: overview_of(one, name) for name in one.names}
             administration = one.node("n1").administration
-            administration.overview = made["n1"].document
             wanted = bucket_at(one, "n1").wanted
             first, second, _ = next(nodes for nodes in wanted if "n1" not in nodes)
 
             async def refusal():
                 try:
-                    await administration.can_stop(first)
+                    administration.can_stop(first, await made["n1"].document())
                 except Unavailable as error:
                     return str(error)
                 return ""
@@ -132,7 +131,7 @@ def test_can_stop_counts_only_primaries_that_vote():
             await one.pass_s(4)
             assert await refusal() == ""
             # The node follows no owner, and its links stay up.
-            await one.node(second).exact.stop()
+            await one.node(second).exact.close()
             one.node(second).exact.on_tick = lambda now_ns: None
             await one.pass_s(4)
             assert summarize_roles(bucket_at(one, second)).behind == sum(second in nodes for nodes in wanted)
