@@ -510,6 +510,24 @@ class ClusterConfig(Component):
         "one.",
         high=DAY,
     )
+    replica_selection: str | None = setting(
+        None,
+        "text",
+        "Installed policy that ranks replicas for reads and times hedged reads. Default: built in.",
+        pattern=NAME_PATTERN,
+    )
+    failure_detector: str | None = setting(
+        None,
+        "text",
+        "Installed policy that decides when a silent peer is demoted. Default: after --takeover-ms.",
+        pattern=NAME_PATTERN,
+    )
+    read_repair: str | None = setting(
+        None,
+        "text",
+        "Installed policy that selects the stale replicas that reads repair. Default: all of them.",
+        pattern=NAME_PATTERN,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""Finds the parts that packages plug in: engines, hashes, transports, placements and resolvers.
+"""Finds the parts that packages plug in: engines, hashes, transports, placements, resolvers and policies.
 
 A package names each of its parts in an entry point. Sadik's own parts are found in the same way.
 """
@@ -26,6 +26,7 @@ class PartGroup:
 
     group: str
     noun: str
+    has_built_ins: bool = True
 
     def names(self) -> list[str]:
         """The names of the installed parts. None of them is imported."""
@@ -53,7 +54,8 @@ class PartGroup:
     def _find(self, name: str) -> EntryPoint:
         found = list(_entry_points().select(group=self.group, name=name))
         if not found:
-            names = ", ".join(self.names()) or "none, not even Sadik's own, so install Sadik again"
+            advice = ", not even Sadik's own, so install Sadik again" if self.has_built_ins else ""
+            names = ", ".join(self.names()) or f"none{advice}"
             raise InvalidRequest(f"there is no {self.noun} {name!r}; installed are: {names}")
         if len({point.value for point in found}) > 1:
             packages = " and ".join(sorted(map(_package, found)))
@@ -66,6 +68,7 @@ HASHES: Final = PartGroup("sadik.hashes", "hash")
 TRANSPORTS: Final = PartGroup("sadik.transports", "transport")
 PLACEMENTS: Final = PartGroup("sadik.placements", "placement")
 RESOLVERS: Final = PartGroup("sadik.resolvers", "resolver")
+POLICIES: Final = PartGroup("sadik.policies", "policy", has_built_ins=False)
 
 
 def rescan() -> None:
@@ -78,7 +81,7 @@ def _entry_points() -> EntryPoints:
     # The import takes some 20 ms, and most commands of the command line need no part.
     from importlib.metadata import EntryPoints, entry_points
 
-    groups = (ENGINES, HASHES, TRANSPORTS, PLACEMENTS, RESOLVERS)
+    groups = (ENGINES, HASHES, TRANSPORTS, PLACEMENTS, RESOLVERS, POLICIES)
     installed = entry_points()
     return EntryPoints(point for one in groups for point in installed.select(group=one.group))
 

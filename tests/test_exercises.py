@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import subprocess
 import sys
 from importlib import metadata
@@ -12,6 +13,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+
+from sadik.study import Options
 
 ROOT = Path(__file__).resolve().parent.parent
 EXERCISES = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "docs/study/exercises.md").read_text(), re.M | re.S)
@@ -22,6 +25,7 @@ ANSWERS = [
     r"\(deleted\) \(A:2\) \| milk, bread \(B:1\).*carol: \[A:2 B:1\] milk, bread.*bob: nil",
     r"\(unknown\).*B > C  SETS cart \[A:2\] bread \(read repair\).*bob: bread",
     r"(?=.*\n-[^\n]*bob: error: UNAVAILABLE).*\n\+[^\n]*bob: milk",
+    r"default +30 +0\s+yours +30 +30",
 ]
 """For each exercise, a pattern for the output that its answer refers to."""
 
@@ -62,3 +66,11 @@ def test_exercise_shows_its_answer(commands: str, answer: str, clone: Path) -> N
     done = subprocess.run(["sh", "-ec", commands], cwd=clone, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert re.search(answer, done.stdout, re.S), done.stdout
+
+
+@pytest.mark.deep
+def test_the_policy_in_the_answer_gives_the_stated_result(tmp_path: Path) -> None:
+    (answer,) = re.findall(r"^```py\n(.*)", (ROOT / "docs/study/exercises.md").read_text(), re.M)
+    solved = tmp_path / "solved.py"
+    solved.write_text((ROOT / "docs/studies/repair-exercise.py").read_text().replace("return []", answer))
+    assert runpy.run_path(str(solved))["run"](Options()).rows == [("default", 30, 0), ("yours", 30, 10)]

@@ -117,6 +117,7 @@ async def assemble(
     with_http: bool = True,
     events: Sequence[LogEvent] = (),
     drained: Drained | None = None,
+    may_gather: Callable[[], bool] | None = None,
 ) -> Serving:
     """Open a node and its listeners, and start it.
 
@@ -125,6 +126,7 @@ async def assemble(
         joined: The result of ``join_cluster``.
         with_http: Listen for HTTP, too.
         events: This node's log events, for the overview of the cluster.
+        may_gather: Passed to ``Batcher``.
     Raises:
         SadikError, OSError: The node cannot start.
     """
@@ -170,6 +172,7 @@ async def assemble(
         certificates=certificates,
         logins=logins,
         quotas=quotas,
+        may_gather=may_gather,
     )
     resp.pubsub.connect(node.peers)
     resp.monitors.connect(node.peers, partial(node.members.check_level, told_only=True))

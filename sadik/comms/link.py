@@ -70,6 +70,8 @@ class LinkOwner(Protocol):
 
     def on_view(self, link: Link, payload: bytes) -> None: ...
 
+    def on_pong(self, link: Link, number: int) -> None: ...
+
     def on_refused(self, link: Link, refusal: Refuse) -> None: ...
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None: ...
@@ -245,8 +247,8 @@ class Link:
             self._send_heartbeats([frames.encode(Kind.PONG, 0, ())])
             self._frames_out, self._sent_ns = self.counters.frames_out, now_ns
 
-    def ping(self, now_ns: int, view: bytes = b"") -> None:
-        """Send a heartbeat, perhaps with this node's view. Only the oldest unanswered one is timed."""
+    def ping(self, now_ns: int, view: bytes = b"") -> int:
+        """Send a PING, perhaps with a view; returns its number. Only the oldest unanswered one is timed."""
         self._pings += 1
         self._pinged_ns = self._sent_ns = now_ns
         if not self._asked_ns:
@@ -254,6 +256,7 @@ class Link:
         self.silence.expect(now_ns)
         self._send_heartbeats([frames.encode(Kind.PING, self._pings, (view,))])
         self._frames_out = self.counters.frames_out
+        return self._pings
 
     def discount_pause(self, now_ns: int, pause_ns: int) -> None:
         """Extend every time-out by the time for which this process was paused.
@@ -368,15 +371,20 @@ class Link:
                     self._owner.on_view(self, message.payload)
             elif message.kind != Kind.PONG:
                 raise ProtocolError(f"a message of kind {message.kind} on a link that is up")
-            elif self._asked_ns and message.request == self._asked:
-                self._measure_round_trip(self._clock.monotonic_ns())
-            elif message.request > self._asked:
-                # A congested peer has left the timed PING unanswered.
-                self._asked_ns = 0
+            else:
+                self._on_pong(message.request)
         # A peer that asks and does not read the answers must not fill our memory with them.
         if pongs and self.room and not self.ended:
             self._send_heartbeats(pongs)
         return others
+
+    def _on_pong(self, number: int) -> None:
+        if self._asked_ns and number == self._asked:
+            self._measure_round_trip(self._clock.monotonic_ns())
+        elif number > self._asked:
+            # A congested peer has left the timed PING unanswered.
+            self._asked_ns = 0
+        self._owner.on_pong(self, number)
 
     def _update_rest(self, now_ns: int) -> None:
         """Wake a bulk link on traffic, and let it rest once a heartbeat has followed the last traffic."""

@@ -20,7 +20,7 @@ A link is closed if its peer sends nothing, or reads nothing of the queue, for `
 frame counts as a heartbeat, and an idle link sends a PING. An idle bulk link rests: it relies on the data
 link's heartbeats, and is closed with the data link. A pause of this process does not count for time-outs.
 
-A silent node is suspected long before its link is closed (``silence.py``).
+A silent node is suspected long before its link is closed (``failure_detection.py``).
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from sadik.comms.dial import NEVER_NS, NOBODY, Dial, LogThrottle
+from sadik.comms.failure_detection import FailureDetector, PeerMonitor
 from sadik.comms.handshake import GreetedPeer, InboundHandshake, OutboundHandshake, keys_of, refuse
 from sadik.comms.link import SILENT, LaneCounters, Link, Wire
 from sadik.comms.mailbox import Outbox
@@ -124,6 +125,7 @@ class Links(ABC):
         self._timeout_ns = config.peer_timeout_ms * _MS
         self._heartbeat_ns = config.heartbeat_interval_ms * _MS
         self.tick_ns = min(50 * _MS, self._heartbeat_ns // 4, self._timeout_ns // 8)
+        self._monitor = PeerMonitor(self._up[DATA], clock, self.tick_ns)
 
         self._handshaking: dict[Link, Dial | None] = {}
         # When each link began to close, and the reason to report once it has ended.
@@ -138,6 +140,10 @@ class Links(ABC):
     def set_receiver(self, receiver: LinkReceiver) -> None:
         """Set the object that gets messages and hears of links; before ``start``."""
         self._receiver, self.outbox.inbox = receiver, receiver.inbox
+
+    def set_failure_detector(self, detector: FailureDetector) -> None:
+        """Replace the built-in suspicion timeout; before ``start``."""
+        self._monitor = PeerMonitor(self._up[DATA], self._clock, self.tick_ns, detector)
 
     @abstractmethod
     async def start(self) -> Address:
@@ -231,23 +237,8 @@ class Links(ABC):
             link.ping(now_ns, payload)
 
     def find_overdue(self, now_ns: int) -> list[NodeId]:
-        """Probe the silent nodes, and return the overdue ones. Call this at least once a tick.
-
-        Halfway, all other nodes are probed. So they are silent, too, if this node is the one that is cut off.
-        """
-        overdue, links = [], self._up[DATA]
-        for node, link in links.items():
-            if not link.silence.is_silent(now_ns):
-                continue
-            if not link.silence.is_probed:
-                link.ping(now_ns)
-            before, spent = link.silence.spent, link.silence.count(now_ns)
-            if before < 0.5 <= spent:
-                for other in links.values():
-                    other.ping(now_ns)
-            elif spent >= 1:
-                overdue.append(node)
-        return overdue
+        """Probe the silent nodes, and return the overdue ones. Call this at least once a tick."""
+        return self._monitor.find_overdue(now_ns)
 
     def slowest_ns(self) -> int:
         """The longest of the usual answer times of the linked nodes."""
@@ -310,6 +301,7 @@ class Links(ABC):
                 resting = self._up[BULK].get(link.identity.node) if reason == SILENT else None
                 if resting is not None and resting.resting:
                     self._close(resting, reason)
+        self._monitor.on_tick(now_ns)
         for link, (since_ns, _) in list(self._closing.items()):
             if now_ns - since_ns >= self._timeout_ns:
                 link.wire.abort()
@@ -422,7 +414,11 @@ class Links(ABC):
             self._introductions.pop(dial.address, None)
         log.debug("link to node %s, lane %d, %s is up", node, lane, link.wire.peer())
         if lane == DATA:
+            self._monitor.on_connect(node)
             self._receiver.on_link_up(identity)
+
+    def on_pong(self, link: Link, number: int) -> None:
+        self._monitor.on_pong(link, number)
 
     def on_view(self, link: Link, payload: bytes) -> None:
         if link.lane == DATA:

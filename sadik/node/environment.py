@@ -18,6 +18,7 @@ from sadik.env.names import HostNames
 from sadik.env.worker import Worker
 from sadik.metrics.registry import Registry
 from sadik.node.identity import IdentityRecord
+from sadik.node.policies import Policies
 from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS, EngineSetup, open_installed
 
@@ -85,6 +86,7 @@ class Environment:
     entropy: Entropy = field(default_factory=SystemEntropy)
     files: Files = field(default_factory=SystemFiles)
     registry: Registry = field(default_factory=Registry)
+    policies: Policies = field(default_factory=Policies)
     certificates: Certificates | None = None
     names: HostNames | None = None
     open_engine: EngineOpener = open_engine

@@ -88,6 +88,7 @@ class Node:
         kept: Mapping[str, bytes],
     ) -> None:
         self.config, self.environment = config, environment
+        self.policies = environment.policies.with_installed(config)
         self.clock, self.entropy = environment.clock, environment.entropy
         self.identity, self.id = directory.identity, NodeId(directory.identity.node_id)
         self.engine, self.hint_engine = directory.engine, directory.hint_engine
@@ -170,6 +171,8 @@ class Node:
     def _build_membership(self, kept: Mapping[str, bytes]) -> None:
         config, identity = self.config, self.identity
         self.transport = self.environment.links(config, identity.for_handshake(self.store.actor))
+        if self.policies.failure_detector is not None:
+            self.transport.set_failure_detector(self.policies.failure_detector)
         self.peers = Peers(self.transport)
         self.members = Membership(
             identity.for_membership(config, self.store.actor),
@@ -203,6 +206,7 @@ class Node:
             fallback=self.fallback,
             health=self.health,
             on_behind=members.catch_up,
+            read_repair=self.policies.read_repair,
             instruments=self.instruments,
         )
         self.routing = Routing(

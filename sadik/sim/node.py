@@ -18,6 +18,7 @@ from sadik.metrics.registry import Registry
 from sadik.node.environment import Environment, open_engine, open_hint_engine
 from sadik.node.identity import IdentityRecord
 from sadik.node.joining import join_cluster
+from sadik.node.policies import Policies
 from sadik.settings import Address
 from sadik.sim.disk import Keep
 from sadik.sim.effort import TurnCounter
@@ -26,6 +27,7 @@ from sadik.sim.guest_engine import open_simulated
 from sadik.sim.loop import Abandoned, Process, VirtualLoop
 from sadik.sim.network import Network
 from sadik.sim.outside import NodeClock, SeededEntropy, SimWorker, true_ms
+from sadik.sim.policy import Policy, node_policies
 from sadik.sim.trace import EventLog
 from sadik.sim.witness import (
     OnStored,
@@ -57,6 +59,7 @@ class SimNode:
 
     Attributes:
         config: The configuration of the next run.
+        policies, policy: Each run gets its own copy of these.
         process: The process of the current or last run.
         serving: The assembled node; None while it is not up.
         failure: Why the last run has ended by itself, or ``""``.
@@ -87,6 +90,8 @@ class SimNode:
         self.name = name
         self.host = host
         self.config = config
+        self.policies = Policies()
+        self.policy: Policy | None = None
         self.disk = disk
         self.clock = NodeClock(loop)
         self.process = Process(f"{name}.0", host)
@@ -169,6 +174,7 @@ class SimNode:
         entropy = SeededEntropy(f"{self._seed}/{self.name}/{self.runs}")
         worker = SimWorker(self._loop, self.sync_s)
         config = self.config
+        policies, may_gather = node_policies(self.policies, self.policy)
         leftovers = contextlib.ExitStack()
         opener = partial(open_simulated, leftovers=leftovers)
         environment = Environment(
@@ -176,6 +182,7 @@ class SimNode:
             clock=self.clock,
             entropy=entropy,
             files=self.disk,
+            policies=policies,
             registry=Registry(process=self._with_http),
             open_engine=partial(self._open_engine, opener),
             open_hint_engine=partial(self._open_hint_engine, opener),
@@ -187,7 +194,9 @@ class SimNode:
             async with contextlib.AsyncExitStack() as end:
                 joined = await join_cluster(config, environment)
                 end.callback(worker.close)
-                serving = await assemble(config, environment, end, joined=joined, with_http=self._with_http)
+                serving = await assemble(
+                    config, environment, end, joined=joined, with_http=self._with_http, may_gather=may_gather
+                )
                 serving.node.members.on_fault.subscribe(lambda reason: self._stop_with_failure(reason))
                 self._register_actors(serving.node)
                 if self._witness is not None:

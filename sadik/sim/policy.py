@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from copy import deepcopy
-from typing import Any
 
-from sadik.api.resp.batch_window import BatchWindow
 from sadik.client.answers import Sibling
-from sadik.comms.hedge import HedgeDelays
-from sadik.ids import NodeId
-from sadik.members.view import View
-from sadik.node.coordinator.flight import Flight
-from sadik.sim.node import SimNode
+from sadik.env import policy_guard
+from sadik.node.policies import Policies, ReadRepair, Repair, ReplicaSelection
 
 
 class Policy:
@@ -49,32 +46,55 @@ class Policy:
         return True
 
 
-class _PolicyHedgeDelays(HedgeDelays):
+class _Hedging(ReplicaSelection):
     def __init__(self, policy: Policy) -> None:
-        super().__init__()
         self._policy = policy
 
-    def patience_ns(self, node: NodeId) -> int:
-        usual_ms = super().patience_ns(node) / 1e6
-        return round(min(self._policy.hedge_ms(str(node), usual_ms), 1e9) * 1e6)
+    def hedge_ms(self, node: str, usual_ms: float) -> float:
+        return max(self._policy.hedge_ms(node, usual_ms), 0)
 
 
-def install(policy: Policy, machine: SimNode) -> None:
-    """Let a copy of the policy decide for a node that has just started, before clients connect."""
-    assert machine.serving is not None
-    own, node = deepcopy(policy), machine.node
-    quorums = node.batches.quorums
-    # These parts are not meant to be replaced. The tests of this module notice when they move.
-    differences: Any = quorums.differences
-    batcher: Any = machine.serving.resp.batcher
-    repair = differences.repair
+class _Repairing(ReadRepair):
+    def __init__(self, policy: Policy) -> None:
+        self._policy = policy
 
-    def repair_if_wanted(flight: Flight, view: View) -> None:
-        if own.repairs():
-            repair(flight, view)
+    def select(self, repairs: Sequence[Repair]) -> Sequence[Repair]:
+        return repairs if self._policy.repairs() else ()
 
-    differences.repair = repair_if_wanted
-    quorums.hedge, quorums.near_hedge = _PolicyHedgeDelays(own), _PolicyHedgeDelays(own)
-    batcher.window = BatchWindow(
-        batcher._turn, lambda: node.batches.has_others and own.gathers(), machine.clock
-    )
+
+def node_policies(policies: Policies, policy: Policy | None) -> tuple[Policies, Callable[[], bool] | None]:
+    """Copy the policies for one run of a node. Returns ``policies`` and ``may_gather`` for ``assemble``.
+
+    Raises:
+        InvalidRequest: ``policy`` overrides a decision that one of ``policies`` makes.
+    """
+    policies, policy = deepcopy((policies, policy))
+    if policy is None:
+        return policies, None
+    if getattr(policy.hedge_ms, "__func__", None) is not Policy.hedge_ms:
+        policies = policies.adding(replica_selection=_Hedging(policy))
+    if getattr(policy.repairs, "__func__", None) is not Policy.repairs:
+        policies = policies.adding(read_repair=_Repairing(policy))
+    return policies, policy.gathers
+
+
+@contextmanager
+def raising_policy_errors() -> Iterator[None]:
+    """Raise the first error of a policy after the block, which has measured the default from then on."""
+    errors: list[BaseException] = []
+
+    def collect(record: logging.LogRecord) -> bool:
+        if record.exc_info and record.exc_info[1] is not None:
+            errors.append(record.exc_info[1])
+        return False
+
+    log, level = policy_guard.log, policy_guard.log.level
+    log.setLevel(logging.ERROR)
+    log.addFilter(collect)
+    try:
+        yield
+    finally:
+        log.removeFilter(collect)
+        log.setLevel(level)
+    if errors:
+        raise errors[0]

@@ -31,6 +31,7 @@ from sadik.api.full_node import FullNode
 from sadik.errors import InvalidRequest
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
+from sadik.node.policies import Policies
 from sadik.settings import Address
 from sadik.sim.balancer import balance
 from sadik.sim.bottlenecks import Bottleneck, BottleneckLatency
@@ -42,7 +43,7 @@ from sadik.sim.loop import Process, VirtualLoop, run
 from sadik.sim.node import RESP_PORT, SimNode
 from sadik.sim.outside import SeededEntropy, true_ms
 from sadik.sim.path import Weather
-from sadik.sim.policy import Policy, install
+from sadik.sim.policy import Policy, node_policies, raising_policy_errors
 from sadik.sim.recording import FaultLog, Recorder, record_recovery
 from sadik.sim.routed_client import RoutedClient
 from sadik.sim.shape import Shape, shipped
@@ -102,6 +103,7 @@ def measure(
     settings: Callable[[int], Mapping[str, Any]] = lambda number: {},
     seed: int | str = 1,
     policy: Policy | None = None,
+    policies: Policies | None = None,
     costs: Costs | None = None,
 ) -> T:
     """Run the coroutine function ``story`` on a new cluster, and return its result.
@@ -111,6 +113,7 @@ def measure(
         sync: The time of a disk's sync.
         settings: Fields of ``StorageConfig`` that differ at one node, by its number from 0.
         policy: Decides for nodes and clients in Sadik's place.
+        policies: Each node gets a copy. A policy's first error is raised when the run ends.
         costs: The time that the work of nodes takes; None for no time at all.
     Raises:
         InvalidRequest: A matrix of links that does not have a row and a column for each site.
@@ -118,6 +121,8 @@ def measure(
     sites = max(1, shape.zones)
     if isinstance(link, Sequence) and [len(row) for row in link] != [sites] * sites:
         raise InvalidRequest(f"links of {sites} sites are {sites} rows of {sites} latencies")
+    policies = policies or Policies()
+    node_policies(policies, policy)  # Raises if both make the same decision.
     disks = formed_disks(shape)
     loop = VirtualLoop(random.Random(f"{seed}/turns"))
     loop.now_s += FORMED_S
@@ -129,6 +134,7 @@ def measure(
         shape, loop, trace, str(seed), weather=_WEATHER, disks=disks, sync_s=syncs, watched=False
     )
     for number, node in enumerate(cluster.nodes.values()):
+        node.policies, node.policy = policies, policy
         if changed := settings(number):
             node.config = replace(node.config, storage=replace(node.config.storage, **changed))
     bed = Testbed(cluster, link, client_link, seed, history, policy, costs)
@@ -142,7 +148,7 @@ def measure(
     # The collector would run finalizers at times that differ from run to run.
     gc.disable()
     try:
-        with without_logs():
+        with without_logs(), raising_policy_errors():
             return run(whole(), lambda: loop)
     finally:
         gc.enable()
@@ -221,8 +227,6 @@ class Testbed:
         return usual_s() + self._extra_delays_s.get(host, (0, 0))[1]
 
     def _on_start(self, node: SimNode) -> None:
-        if self._policy is not None:
-            install(self._policy, node)
         if self._history is not None:
             record_recovery(self._history, self.cluster, node)
 
@@ -528,6 +532,11 @@ class Testbed:
         await self.cluster.wait_until(is_calm, "all hints are delivered", _COMMIT_S)
         for one in self.nodes:
             await self.cluster.act(one, _repair, _COMMIT_S)
+
+    def demoted(self) -> set[str]:
+        """Return the names of the nodes that any running node knows to be demoted."""
+        running = [machine for machine in self.cluster.up() if not machine.is_paused]
+        return {name for machine in running for name in machine.node.takeover.reasons()}
 
     def differing(self, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Find the given keys of bucket 0 whose replicas differ. Returns the missing bytes of each."""

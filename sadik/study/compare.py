@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
+from sadik.node.policies import KINDS
 from sadik.study import experiment
 from sadik.study.interface import Options, Table
 from sadik.study.monitor_logs import read_monitor_log
@@ -29,7 +30,7 @@ from sadik.study.workloads import MONITOR
 INPUT: Final = "round trips between sites in ms, as CSV"
 PLOTS: Final = experiment.PLOTS
 _OBJECT_FIELDS: Final = ("shape", "rate", "faults", "policy")
-_TEXT_FIELDS: Final = ("python", "placement", "hash", "engine")
+_TEXT_FIELDS: Final = ("python", "placement", "hash", "engine", *KINDS)
 _NUMBER: Final = r"[0-9]*\.?[0-9]+"
 _MBIT_EXPONENTS: Final = {"k": -3, "m": 0, "g": 3}
 """The power of ten that converts each prefix of bit/s to Mbit/s."""

@@ -16,6 +16,7 @@ from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.buckets.quorum_names import Quorum
+from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection, load_policy
 from sadik.sim.applications import APPLICATIONS, Application, AuditedLoad
 from sadik.sim.bottlenecks import Bottleneck
 from sadik.sim.guest_engine import check_engine
@@ -119,6 +120,9 @@ class Setting:
     hash: str = Shape().hash
     engine: str = Shape().engine
     takeover_ms: int = Shape().takeover_ms
+    replica_selection: ReplicaSelection | str | None = None
+    failure_detector: FailureDetector | str | None = None
+    read_repair: ReadRepair | str | None = None
 
     def __post_init__(self) -> None:
         for name, (least, most) in _RANGES.items():
@@ -162,6 +166,7 @@ class Setting:
         parts.HASHES.check(self.hash)
         check_engine(self.engine)
         self.planned_faults()
+        self.policies()
         self._check_layout()
         Bottleneck(self.bandwidth, self.loss)
 
@@ -172,6 +177,12 @@ class Setting:
         if not 0 <= (skew := _SKEWS.get(given, -1) if isinstance(given, str) else given) <= 10:
             raise InvalidRequest(f"distribution is zipf, uniform, or an exponent from 0 to 10, not {given!r}")
         return skew
+
+    def policies(self) -> Policies:
+        """The nodes' policies. A field holds an object, the name of an installed policy, or ``default``."""
+        given = {kind: value for kind in KINDS if (value := getattr(self, kind)) != "default"}
+        loaded = {kind: load_policy(kind, name) for kind, name in given.items() if isinstance(name, str)}
+        return Policies(**(given | loaded))
 
     def planned_faults(self) -> list[PlannedFault]:
         return faults_of(str(self.fault), self.nodes, self.site_count, self.seconds)
@@ -185,6 +196,8 @@ class Setting:
             case "far_ms" if self.site_count == 1:
                 return "with one site; also set sites=3"
             case "bandwidth" | "loss" | "link" | "takeover_ms" if nodes == 1:
+                return "with one node"
+            case _ if name in KINDS and nodes == 1:
                 return "with one node"
             case "n" | "r" | "w" | "pr" | "pw" if isinstance(value, int) and value > nodes:
                 return f"above nodes={nodes}"
@@ -359,6 +372,7 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
         client_link=_CLIENT_LINK,
         sync=_latency(setting.disk),
         policy=setting.policy,
+        policies=setting.policies(),
         seed=seed,
         costs=costs,
     )

@@ -72,6 +72,8 @@ class BatchRuns(resp.Runs):
 class Batcher:
     """Runs all input of all connections of one server.
 
+    Args:
+        may_gather: Returns False to begin turns without waiting for more input.
     Attributes:
         window: Begins the turns.
         on_answered: Sees the runs of each batch that are answered, while a trace is recorded.
@@ -89,8 +91,14 @@ class Batcher:
         instruments: RespInstruments,
         config: NodeConfig,
         clock: Clock,
+        may_gather: Callable[[], bool] | None = None,
     ) -> None:
-        self.window = BatchWindow(self._turn, lambda: self._batches.has_others, clock, peers.pause)
+        self.window = BatchWindow(
+            self._turn,
+            lambda: self._batches.has_others and (may_gather is None or may_gather()),
+            clock,
+            peers.pause,
+        )
         self.on_answered: Callable[[BatchRuns, columns.Batch, Sequence[int]], None] | None = None
         self._pipelines = Pipelines(batches, executor, pubsub, instruments, config, clock)
         self._batches, self._submit = batches, batches.submit

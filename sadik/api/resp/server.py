@@ -89,6 +89,7 @@ class RespServer:
         certificates: Certificates | None = None,
         logins: Logins,
         quotas: Quotas | None = None,
+        may_gather: Callable[[], bool] | None = None,
     ) -> None:
         self.node = node
         self.settings = information.settings(config)
@@ -133,6 +134,7 @@ class RespServer:
             instruments,
             config,
             clock,
+            may_gather,
         )
         self.monitors = Monitors(self._connections, self.executor.taps, clock)
         self.saved_ms = facts.started_ms

@@ -34,6 +34,7 @@ from sadik.env.files import SystemFiles
 from sadik.env.platforms import EndWithParent
 from sadik.env.service_manager import notify
 from sadik.errors import InvalidRequest
+from sadik.node.policies import Policies
 from sadik.settings import Address
 
 log = logging.getLogger("sadik.supervisor")
@@ -61,6 +62,8 @@ def run(config: NodeConfig, guard: Guard) -> int:
     Raises:
         SadikError, OSError: The node could not start.
     """
+    # Report a bad policy once, before any process starts or joins a cluster.
+    Policies().with_installed(config)
     files = SystemFiles()
     if not needs_supervisor(config, files):
         return process.run(config)

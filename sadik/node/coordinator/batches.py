@@ -42,6 +42,7 @@ from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.flight import Done, Flight
 from sadik.node.coordinator.protocol import BucketProtocol
 from sadik.node.coordinator.quorum_tracker import QuorumTracker
+from sadik.node.coordinator.read_repair import ReadRepair
 from sadik.node.coordinator.refusals import encode_failures
 from sadik.node.coordinator.routing import Choice, Routes
 from sadik.node.coordinator.touched import TouchedKeys
@@ -106,6 +107,7 @@ class Batches:
         health: NodeHealth,
         on_behind: Callable[[NodeId], None],
         instruments: CoordinatorInstruments,
+        read_repair: ReadRepair | None = None,
     ) -> None:
         self.node = node
         self.health = health
@@ -128,7 +130,7 @@ class Batches:
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
             run_protocol=lambda flight, index: self.protocol.run(flight, index, self.view),
-            differences=DivergentReads(store, peers, instruments, self.run),
+            differences=DivergentReads(store, peers, instruments, self.run, read_repair),
             health=self.health,
             instruments=instruments,
         )

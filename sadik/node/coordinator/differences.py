@@ -12,6 +12,7 @@ import numpy as np
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
+from sadik.env.policy_guard import PolicyGuard
 from sadik.errors import Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
@@ -21,7 +22,7 @@ from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
-from sadik.node.coordinator.read_repair import find_stale, learn_differences, repair_own
+from sadik.node.coordinator.read_repair import ReadRepair, find_stale, learn_differences, repair_own
 from sadik.node.data.items import READ_REPAIR, encode_items
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
@@ -39,7 +40,9 @@ class DivergentReads:
         peers: Peers,
         instruments: CoordinatorInstruments,
         run: Callable[[Flight, int], None],
+        policy: ReadRepair | None,
     ) -> None:
+        self._policy = None if policy is None else PolicyGuard(policy)
         self._store = store
         self._now_ns = store.clock.monotonic_ns
         self._peers = peers
@@ -130,7 +133,8 @@ class DivergentReads:
 
     def repair(self, flight: Flight, view: View) -> None:
         """Bring the replicas up to date that the reads of a batch have found behind."""
-        own, stale = find_stale(flight, view, self._instruments.repaired, self._store.clock.wall_ms())
+        now_ms = self._store.clock.wall_ms()
+        own, stale = find_stale(flight, view, self._instruments.repaired, now_ms, self._policy)
         if own:
             repair_own(self._store, own)
         for node, items in stale.items():

@@ -7,10 +7,12 @@ The coordinator learns the differences from the answers, and finds the version s
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
+from sadik.env.policy_guard import PolicyGuard
 from sadik.errors import ProtocolError, SadikError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -23,6 +25,34 @@ from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
 log = logging.getLogger("sadik.coordinator")
+
+
+class Repair(NamedTuple):
+    """A stale or missing copy that a read has found on ``node``, which may be the coordinator itself."""
+
+    bucket: bytes
+    key: bytes
+    node: str
+    is_missing: bool
+    size_bytes: int
+
+
+class ReadRepair:
+    """A read repair policy. The base class repairs everything, as Sadik does."""
+
+    def select(self, repairs: Sequence[Repair]) -> Sequence[Repair]:
+        """Return the repairs to perform after a batch of reads. Anti-entropy handles the rest later.
+
+        The node does not ask about tombstones, TTLs, CRDTs, corrupt records or the reads of updates.
+        """
+        return repairs
+
+
+class _StaleCopy(NamedTuple):
+    operation: int
+    node: NodeId
+    item: Item
+    cause: str
 
 
 def learn_differences(
@@ -111,15 +141,57 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
 
 
 def find_stale(
-    flight: Flight, view: View, repaired: Mapping[str, CounterChild], now_ms: int
+    flight: Flight,
+    view: View,
+    repaired: Mapping[str, CounterChild],
+    now_ms: int,
+    policy: PolicyGuard | None = None,
 ) -> tuple[list[Item], dict[NodeId, list[Item]]]:
     """Return the merged sets that this node lacks, and those that each answering replica lacks.
 
     Args:
         repaired: Counts the repairs by their cause.
+        policy: The node's ``ReadRepair``.
     """
     stale: dict[NodeId, list[Item]] = {}
     own: list[Item] = []
+    copies = list(_stale_copies(flight, view, now_ms))
+    if policy is not None and not flight.is_internal:
+        copies = _selected(policy, flight, copies)
+    for _, node, item, cause in copies:
+        repaired[cause].value += 1
+        (own if cause == "own" else stale.setdefault(node, [])).append(item)
+    return own, stale
+
+
+def _selected(policy: PolicyGuard, flight: Flight, copies: list[_StaleCopy]) -> list[_StaleCopy]:
+    optional: dict[_StaleCopy, Repair] = {}
+    for copy in copies:
+        bucket, (_, name, merged) = flight.bucket(copy.operation), copy.item
+        key = name[len(bucket.prefix) + 2 :]
+        is_element = len(key) != int.from_bytes(name[len(bucket.prefix) :][:2])
+        if copy.cause != "unreadable" and not is_element and not _may_delete(merged):
+            is_missing = not flight.after(copy.operation) if copy.cause == "own" else copy.cause == "missing"
+            optional[copy] = Repair(bucket.name, key, copy.node, is_missing, len(merged))
+    if not optional:
+        return copies
+    offered = tuple(optional.values())
+
+    def is_subset(result: object) -> bool:
+        return isinstance(result, Sequence) and set(result) <= set(offered)
+
+    selected = policy.call("select", offered, valid=is_subset)
+    skipped = set() if selected is None else set(offered) - set(selected)
+    return [copy for copy in copies if optional.get(copy) not in skipped]
+
+
+def _may_delete(merged: bytes) -> bool:
+    """Return True if a version set may hide data, which could reappear if a policy skipped its repair."""
+    values = versions.decode(merged)[1]
+    return not values or any(value.flags or value.kind or value.expires_at_ms >= 0 for value in values)
+
+
+def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCopy]:
     batch, writers = flight.batch, memoryview(flight.batch.latest).cast("i")
     answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in flight.answered]
     # All reads of one key are about the same set, and a pipeline of INCR has many such reads.
@@ -144,20 +216,15 @@ def find_stale(
         targets = view.targets(bucket.properties.n, bucket.name)
         primaries = targets.primaries[view.partition_of(digest)]
         if not is_past and view.me in primaries and versions.fingerprint(digest, base) != wanted:
-            own.append(item)
+            yield _StaleCopy(i, view.nodes[view.me], item, "own")
         for node, asked in answered:
             if i not in asked:
                 continue
             theirs = flight.theirs.get(node, {}).get(i, base)
             if theirs is None:
-                repaired["unreadable"].value += 1
-            elif is_past or versions.fingerprint(digest, theirs) == wanted:
-                continue
-            else:
-                repaired["stale" if theirs else "missing"].value += 1
-            stale.setdefault(node, []).append(item)
-    repaired["own"].value += len(own)
-    return own, stale
+                yield _StaleCopy(i, node, item, "unreadable")
+            elif not is_past and versions.fingerprint(digest, theirs) != wanted:
+                yield _StaleCopy(i, node, item, "stale" if theirs else "missing")
 
 
 def repair_own(store: Store, items: Sequence[Item]) -> bool:
