@@ -84,6 +84,7 @@ EVENT_LOOP_FILES = (
     "features/conversions/sender.py",
     "node/barrier.py",
     "node/takeover/service.py",
+    "node/coordinator/policy_selector.py",
     "node/coordinator/waking.py",
     "features/keyspace/pauses.py",
     "features/keyspace/flushing.py",

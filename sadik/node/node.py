@@ -207,6 +207,7 @@ class Node:
             health=self.health,
             on_behind=members.catch_up,
             read_repair=self.policies.read_repair,
+            replica_selection=self.policies.replica_selection,
             instruments=self.instruments,
         )
         self.routing = Routing(
@@ -463,6 +464,7 @@ class Node:
             self._ticker.cancel()
         self.takeover.stop()
         self.waking.stop()
+        self.batches.quorums.stop()
         for feature in self._features:
             feature.stop()
         # Last in, first out; if one step fails, the others take place all the same.

@@ -18,7 +18,7 @@ cdef object _QUESTIONS, _ANSWERS
 
 @cython.final
 cdef class OtherReplicas:
-    cdef object _view, _targets, _quorum_sizes
+    cdef object _targets, _quorum_sizes
     cdef int _shift
     cdef list _by_partition
     cdef dict _distinct

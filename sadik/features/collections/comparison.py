@@ -87,7 +87,7 @@ class OtherReplicas:
     """The replicas that this node may ask for the reads of one bucket, with one quorum, in one view."""
 
     def __init__(self, view: View, targets: Targets, quorum_sizes: QuorumSizes) -> None:
-        self._view, self._targets, self._quorum_sizes = view, targets, quorum_sizes
+        self._targets, self._quorum_sizes = targets, quorum_sizes
         self._shift = 16 - view.partition_bits
         self._by_partition: list[Replicas | None] = [None] * (1 << view.partition_bits)
         # Most partitions have the same replicas as others, and then share one object.

@@ -51,6 +51,7 @@ from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.selection_policy import ReplicaSelection
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.node.repair.hints import HintStore
 from sadik.storage.service import SyncService
@@ -108,6 +109,7 @@ class Batches:
         on_behind: Callable[[NodeId], None],
         instruments: CoordinatorInstruments,
         read_repair: ReadRepair | None = None,
+        replica_selection: ReplicaSelection | None = None,
     ) -> None:
         self.node = node
         self.health = health
@@ -133,6 +135,7 @@ class Batches:
             differences=DivergentReads(store, peers, instruments, self.run, read_repair),
             health=self.health,
             instruments=instruments,
+            policy=replica_selection,
         )
         self.updates = Updates(self, store, hints, fallback, instruments.refused)
         self.on_routes(Routes(Choice(view)))
@@ -283,7 +286,7 @@ class Batches:
 
     def route(self, flight: Flight, source: int) -> int:
         """Find the coordinator of each operation, and refuse operations that cannot get their quorum now."""
-        options, found = flight.options, 0
+        options, found, selector = flight.options, 0, self.quorums.selector
         for span in flight.batch.spans:
             if span.bucket.is_exact:
                 self.protocol.route(flight, span, source, self.view)
@@ -293,6 +296,12 @@ class Batches:
                 table, r, w, pr, pw, next_w, next_pw = last_rules[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
+            if selector is not None and source == _CLIENT and not flight.are_updates:
+                for first, stop, chosen in selector.tables(flight, span, table, self.forwards_updates):
+                    found |= flight.tally.route(
+                        first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
+                    )
+                continue
             found |= flight.tally.route(
                 span.first, span.stop, table, r, w, pr, pw, source, flight.are_updates, next_w, next_pw
             )

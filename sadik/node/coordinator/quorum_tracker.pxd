@@ -19,7 +19,7 @@ cpdef encode_share(Flight flight, int what, index, owner, int64_t now_ns, layout
 @cython.final
 cdef class QuorumTracker:
     cdef readonly dict flying, asked
-    cdef readonly object view, routes, differences, unanswered
+    cdef readonly object view, routes, differences, unanswered, selector
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
     cdef object _node, _sync, _hint_sync, _missed, _run_protocol, _health, _instruments
@@ -30,7 +30,7 @@ cdef class QuorumTracker:
     cdef bint _has_sites, _awaits_syncs
     cdef int64_t _due_ns
     cdef Peers _peers
-    cdef public HedgeDelays hedge, near_hedge
+    cdef readonly HedgeDelays hedge, near_hedge
 
     @cython.locals(batch=Batch, held=Py_ssize_t)
     cpdef ask(self, Flight flight, ticket)

@@ -33,6 +33,7 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import MissedWrites
 from sadik.node.coordinator.flight import DeferredReads, Flight, ReplicaRequest
+from sadik.node.coordinator.policy_selector import PolicySelector
 from sadik.node.coordinator.relays import pass_on
 from sadik.node.coordinator.routing import Routes
 from sadik.node.coordinator.unanswered import UnansweredRequests
@@ -40,6 +41,7 @@ from sadik.node.data import items
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.selection import Relayed, Share, by_relay
+from sadik.node.quorums.selection_policy import ReplicaSelection
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.coordinator")
@@ -97,6 +99,7 @@ class QuorumTracker:
         misrouted: Operations that their coordinator has refused because the layout changes, with their
             batches. Each counts as an open request until it is routed again.
         hedge, near_hedge: The usual times of nodes that coordinate for this one, and of near replicas.
+        selector: Applies the replica selection policy; None without one.
     """
 
     def __init__(
@@ -111,6 +114,7 @@ class QuorumTracker:
         differences: DivergentReads,
         health: NodeHealth,
         instruments: CoordinatorInstruments,
+        policy: ReplicaSelection | None,
     ) -> None:
         self.flying: dict[Flight, int] = {}
         self.bytes_held = 0
@@ -120,6 +124,16 @@ class QuorumTracker:
         self.near_hedge = HedgeDelays()
         self.differences = differences
         self.unanswered = UnansweredRequests(self, peers, missed, instruments.hedged)
+        self.selector: PolicySelector | None = None
+        if policy is not None:
+            self.selector = PolicySelector(
+                policy,
+                health.clock,
+                self.asked,
+                lambda: self.routes,
+                self.unanswered.read_here,
+                self.send_deferred_reads,
+            )
         self._node = node
         self._clock = health.clock
         self._peers = peers
@@ -148,14 +162,20 @@ class QuorumTracker:
 
     def on_tick(self, now_ns: int) -> None:
         """Ask others for slow reads, and give up overdue requests."""
-        self.unanswered.hedge_slow_reads(now_ns)
+        if self.selector is not None:
+            self.selector.drop_answered()
+        self.unanswered.hedge_slow_reads(now_ns, () if self.selector is None else self.selector.hedges)
         for flight in [
             flight for flight in self.flying if flight.deferred and flight.deferred.due_ns <= now_ns
         ]:
-            self._send_deferred_reads(flight)
+            self.send_deferred_reads(flight)
         if now_ns >= self._due_ns:
             self.unanswered.lose_overdue(now_ns)
             self._due_ns = min([flight.deadline_ns for flight in self.flying], default=NEVER_NS)
+
+    def stop(self) -> None:
+        if self.selector is not None:
+            self.selector.cancel_timer()
 
     # Send.
 
@@ -217,6 +237,8 @@ class QuorumTracker:
             self.asked[request] = ReplicaRequest(flight, what, node, owner, sets, index, now_ns)
             if what == _FORWARD:
                 self._forwarded.value += len(index) // 4
+                if self.selector is not None:
+                    self.selector.on_forward(request, self.hedge.patience_ns(node))
             elif what == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
             if passed and at in passed:
@@ -233,9 +255,13 @@ class QuorumTracker:
         near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
         patience_ns = max(map(self.near_hedge.patience_ns, near), default=0)
         deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
+        if self.selector is not None:
+            has_fallback = max([owner for _, _, owner, _, _ in deferred]) >= 0
+            delays_ns = {node: self.near_hedge.patience_ns(node) for node in near}
+            patience_ns = self.selector.defer(flight, delays_ns, has_fallback)
         flight.deferred = DeferredReads(flight.started_ns + patience_ns, nodes, deferred)
 
-    def _send_deferred_reads(self, flight: Flight) -> bool:
+    def send_deferred_reads(self, flight: Flight) -> bool:
         """Send undecided reads to the far replicas, too; returns whether more answers will come from that."""
         deferred, flight.deferred = flight.deferred, None
         if deferred is None or not flight.tally.waiting:
@@ -255,6 +281,8 @@ class QuorumTracker:
         if request is None or request.node != node:
             return None
         del self.asked[number]
+        if self.selector is not None:
+            self.selector.on_response(request)
         seconds = self._replica_seconds.get(request.what)
         if seconds is not None:
             seconds.observe((monotonic_ns(self._clock) - request.sent_ns) / 1e9, len(request.index) // 4)
@@ -357,7 +385,7 @@ class QuorumTracker:
         flight.open -= 1
         runs = flight.tally.settle(request.index, request.sets, good)
         if good is not None and flight.deferred is not None and 0 in good:
-            self._send_deferred_reads(flight)
+            self.send_deferred_reads(flight)
         self.decide(flight, runs)
 
     # Answer.
@@ -374,7 +402,7 @@ class QuorumTracker:
 
     def _waits(self, flight: Flight) -> bool:
         """Whether more answers will come. Far replicas are asked if the near ones have not been enough."""
-        return flight.open > 0 or (flight.deferred is not None and self._send_deferred_reads(flight))
+        return flight.open > 0 or (flight.deferred is not None and self.send_deferred_reads(flight))
 
     def _answer(self, flight: Flight, runs: list[int]) -> None:
         tally = flight.tally

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
@@ -28,6 +28,9 @@ from sadik.node.quorums.selection import Mask, Numbers, mask_of
 from sadik.node.quorums.sizes import QuorumSizes
 
 Mode = Literal["one", "anywhere"]
+
+_TABLES_MAX: Final = 128
+"""Limits the cached tables, because a policy may give a new ranking every millisecond."""
 
 
 def mode_of(bucket: Bucket) -> Mode | None:
@@ -198,27 +201,33 @@ class Routes:
             self._updaters[rules] = Updaters(chosen, waits, relays)
         return self._updaters[rules]
 
-    def table(self, bucket: Bucket, *, forwards_updates: bool) -> quorum.Table:
+    def table(
+        self, bucket: Bucket, *, forwards_updates: bool, ranking: tuple[NodeId, ...] = ()
+    ) -> quorum.Table:
         """The kernel's routing table for a bucket.
 
         Args:
             forwards_updates: All nodes take updates in a batch.
+            ranking: A policy's order of nodes. The table is then for reads only.
         """
         rules = self._rules(bucket)
-        if (rules, forwards_updates) not in self._tables:
+        key = rules, forwards_updates, ranking
+        if key not in self._tables:
+            if ranking and len(self._tables) >= _TABLES_MAX:
+                self._tables.clear()
             view, (targets, _, is_anywhere), updaters = self.view, rules[0], None
             if not (is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
             also = targets.also
-            self._tables[rules, forwards_updates] = quorum.Table(
+            self._tables[key] = quorum.Table(
                 targets.n,
                 view.me,
                 len(view.nodes),
                 view.partition_bits,
                 targets.primaries.tobytes(),
                 selection.reachable(targets).tobytes(),
-                selection.coordinators(targets, self.avoided).tobytes(),
+                selection.coordinators(targets, self.avoided, ranking).tobytes(),
                 also.n if also else 0,
                 also.primaries.tobytes() if also else None,
                 selection.reachable(also).tobytes() if also else None,
@@ -227,7 +236,7 @@ class Routes:
                 forwards_updates,
                 self.is_checked,
             )
-        return self._tables[rules, forwards_updates]
+        return self._tables[key]
 
 
 class Routing:

@@ -49,7 +49,7 @@ class UnansweredRequests:
         for number, request in list(self._asked.items()):
             if node in (request.node, request.relay) and request.what != quorum.DISK:
                 if request.what == quorum.FORWARD:
-                    self._read_here(request)
+                    self.read_here(request)
                 self._lose(number, f"its link broke: {reason}")
 
     def _on_unpassed(self, replies: Replies) -> None:
@@ -101,13 +101,14 @@ class UnansweredRequests:
         self._quorums.decide(flight, flight.tally.finish(index))
         flight.open -= 1
 
-    def hedge_slow_reads(self, now_ns: int) -> None:
-        """Hedge the forwarded reads whose coordinator takes longer than usual."""
-        for request in [request for request in self._asked.values() if request.what == quorum.FORWARD]:
-            if now_ns - request.sent_ns > self._quorums.hedge.patience_ns(request.node):
-                self._read_here(request)
+    def hedge_slow_reads(self, now_ns: int, scheduled: Collection[int]) -> None:
+        """Hedge the forwarded reads that take longer than usual, except those that a policy has scheduled."""
+        patience_ns = self._quorums.hedge.patience_ns
+        for number, request in [pair for pair in self._asked.items() if pair[1].what == quorum.FORWARD]:
+            if number not in scheduled and now_ns - request.sent_ns > patience_ns(request.node):
+                self.read_here(request)
 
-    def _read_here(self, request: ReplicaRequest) -> None:
+    def read_here(self, request: ReplicaRequest) -> None:
         """Repeat forwarded reads from this node, and ignore a later answer of their coordinator."""
         flight, index = request.flight, request.index
         if all(flight.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):

@@ -36,6 +36,7 @@ class ReplicaSelection:
     def hedge_ms(self, node: str, usual_ms: float) -> float:
         """Return how long a read waits for ``node`` before it asks other replicas; ``math.inf`` for no hedge.
 
-        If a fallback would answer the hedge, the delay is at least ``usual_ms``, the default.
+        Returning ``usual_ms`` keeps the default, which is checked every 50 ms. Other delays use a timer.
+        A hedge that might reach a fallback waits at least ``usual_ms``.
         """
         return usual_ms

@@ -64,7 +64,7 @@ def test_far_replicas_are_spared_as_long_as_the_slowest_near_reader_takes() -> N
             quorums._defer_far_reads(flight, nodes, [*shares, (quorum.READ, 1, -1, 1, b"")])
             assert flight.deferred.due_ns == FIRST_NS
             # No read of this batch waits, so nobody is asked, now or later.
-            assert not quorums._send_deferred_reads(flight)
+            assert not quorums.send_deferred_reads(flight)
             assert flight.deferred is None
 
     run(story())

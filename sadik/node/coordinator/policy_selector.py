@@ -1,0 +1,181 @@
+"""Applies a ``ReplicaSelection`` policy to a node's batches. A node without a policy runs none of this.
+
+The policy's ranking becomes a routing table for the kernel. Its hedge delays share one timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import compress, groupby, pairwise, takewhile
+from numbers import Real
+from typing import Any, Final
+
+from sadik.env.clock import Clock
+from sadik.env.policy_guard import PolicyGuard
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import quorum
+from sadik.node.coordinator.flight import Flight, ReplicaRequest
+from sadik.node.coordinator.routing import Routes
+from sadik.node.data.batch_store import BatchSpan
+from sadik.node.quorums.selection_policy import ReplicaSelection
+
+RANK_INTERVAL_NS: Final = 1_000_000
+_NEVER_NS: Final = 1 << 63
+_IS_WRITE: Final = bytes(kind & columns.WRITES > 0 for kind in range(256))
+
+
+class PolicySelector:
+    """Calls a policy, checks its answers, and limits their effect to the route and timing of reads.
+
+    Args:
+        asked: The node's unanswered requests by number, oldest first.
+    Attributes:
+        hedges: By request number, the monotonic time of a hedge whose delay differs from the default.
+    """
+
+    def __init__(
+        self,
+        policy: ReplicaSelection,
+        clock: Clock,
+        asked: dict[int, ReplicaRequest],
+        routes: Callable[[], Routes],
+        read_here: Callable[[ReplicaRequest], None],
+        send_deferred_reads: Callable[[Flight], object],
+    ) -> None:
+        self.hedges: dict[int, int] = {}
+        self._guard = PolicyGuard(policy)
+        self._asked, self._routes = asked, routes
+        self._read_here, self._send_deferred_reads = read_here, send_deferred_reads
+        self._clock = clock
+        self._ranking: tuple[NodeId, ...] = ()
+        self._rank_due_ns = -_NEVER_NS
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due_ns = _NEVER_NS
+
+    def on_response(self, request: ReplicaRequest) -> None:
+        if request.what != quorum.DISK:
+            time_ms = (self._clock.monotonic_ns() - request.sent_ns) / 1e6
+            self._guard.call("on_response", request.node, time_ms, request.what == quorum.FORWARD)
+
+    # Ranking.
+
+    def tables(
+        self, flight: Flight, span: BatchSpan, default: quorum.Table, forwards_updates: bool
+    ) -> Iterator[tuple[int, int, quorum.Table]]:
+        """Split a span into ranges, and yield each with its table. Only runs without writes are ranked.
+
+        So a client's writes keep one coordinator, and a read does not overtake a write of its pipeline.
+        """
+        ranking = self._current_ranking()
+        if not ranking:
+            yield span.first, span.stop, default
+            return
+        ranked = self._routes().table(span.bucket, forwards_updates=forwards_updates, ranking=ranking)
+        is_write, first = flight.batch.kinds[: flight.batch.count].translate(_IS_WRITE), span.first
+        for writes, runs in groupby(pairwise([0, *flight.stops]), lambda run: 1 in is_write[slice(*run)]):
+            stop = min(max(end for _, end in runs), span.stop)
+            if first < stop:
+                yield first, stop, default if writes else ranked
+                first = stop
+
+    def _current_ranking(self) -> tuple[NodeId, ...]:
+        now_ns, view = self._clock.monotonic_ns(), self._routes().view
+        if now_ns >= self._rank_due_ns and not self._guard.has_failed:
+            self._rank_due_ns = now_ns + RANK_INTERVAL_NS
+            counts = Counter(request.node for request in self._asked.values())
+            me = view.nodes[view.me] if view.me >= 0 else None
+            outstanding = {node: counts[node] for node in compress(view.nodes, view.up) if node != me}
+            self._ranking = tuple(
+                dict.fromkeys(self._guard.call("rank", outstanding, valid=_is_ranking) or ())
+            )
+        return () if self._guard.has_failed else self._ranking
+
+    # Hedging.
+
+    def on_forward(self, number: int, usual_ns: int) -> None:
+        """Schedule the hedge of a forwarded request, unless the policy leaves it to the tick."""
+        request = self._asked[number]
+        if request.flight.batch.writes < request.flight.batch.count:
+            delay_ns = self._delay_ns(request.node, usual_ns)
+            if delay_ns != usual_ns:
+                self._schedule(number, request.sent_ns + delay_ns)
+
+    def defer(self, flight: Flight, near: Mapping[NodeId, int], has_fallback: bool) -> int:
+        """Schedule the deferred reads of the batch that was just sent, and return their delay.
+
+        Args:
+            near: The default delay for each replica that was asked at once.
+        """
+        usual_ns = max(near.values(), default=0)
+        delay_ns = max(map(self._delay_ns, near, near.values()), default=0)
+        if has_fallback:
+            # A fallback lacks older writes, so a quorum with it may miss acknowledged ones.
+            delay_ns = max(delay_ns, usual_ns)
+        if delay_ns != usual_ns:
+            asked = self._asked
+            for number in takewhile(lambda number: asked[number].flight is flight, reversed(asked)):
+                if asked[number].what == quorum.READ:
+                    self._schedule(number, flight.started_ns + delay_ns)
+        return delay_ns
+
+    def drop_answered(self) -> None:
+        asked = self._asked
+        self.hedges = {number: due_ns for number, due_ns in self.hedges.items() if number in asked}
+
+    def cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_due_ns = None, _NEVER_NS
+
+    def _delay_ns(self, node: NodeId, usual_ns: int) -> int:
+        delay_ms = self._guard.call("hedge_ms", node, usual_ns / 1e6, valid=_is_delay)
+        return usual_ns if delay_ms is None else round(min(float(delay_ms) * 1e6, _NEVER_NS))
+
+    def _schedule(self, number: int, due_ns: int) -> None:
+        self.hedges[number] = due_ns
+        self._set_timer(due_ns)
+
+    def _set_timer(self, due_ns: int) -> None:
+        if due_ns < self._timer_due_ns:
+            self.cancel_timer()
+            delay_s = max(0, due_ns - self._clock.monotonic_ns()) / 1e9
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+            self._timer_due_ns = due_ns
+
+    def _on_timer(self) -> None:
+        # An event loop may round a delay down.
+        now_ns = max(self._clock.monotonic_ns(), self._timer_due_ns)
+        self._timer, self._timer_due_ns = None, _NEVER_NS
+        self.drop_answered()
+        for number in [number for number, due_ns in self.hedges.items() if due_ns <= now_ns]:
+            del self.hedges[number]
+            request = self._asked.get(number)
+            if request is None:
+                continue
+            if request.what != quorum.FORWARD:
+                self._send_deferred_reads(request.flight)
+            elif self._has_all_primaries(request):
+                # Otherwise a fallback might count, so the tick hedges after the default delay.
+                self._read_here(request)
+        self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
+
+    def _has_all_primaries(self, request: ReplicaRequest) -> bool:
+        view, flight = self._routes().view, request.flight
+        for i in () if all(view.up) else memoryview(request.index).cast("i"):
+            bucket = flight.bucket(i)
+            targets = view.targets(bucket.properties.n, bucket.name)
+            if targets.live_primaries[view.partition_of(flight.batch.digest(i))] < targets.n:
+                return False
+        return True
+
+
+def _is_ranking(result: Any) -> bool:
+    is_sequence = isinstance(result, Sequence) and not isinstance(result, str)
+    return is_sequence and all(isinstance(node, str) for node in result)
+
+
+def _is_delay(result: Any) -> bool:
+    return isinstance(result, Real) and float(result) >= 0
