@@ -21,7 +21,7 @@ from typing import Any, ClassVar, Final, Literal, get_args
 
 from sadik.errors import InvalidRequest
 from sadik.ids import PROCESSES_MAX, NodeId, process_name
-from sadik.parts import ENGINES, HASHES, PLACEMENTS, TRANSPORTS
+from sadik.parts import INSTALLED, Parts
 from sadik.settings import NAME_PATTERN, NAMES_PATTERN, TCP, Address, Component, Setting, setting, settings_of
 
 __all__ = [
@@ -708,6 +708,7 @@ class NodeConfig(Component):
         "How long shutdown waits for requests in flight.",
         high=HOUR,
     )
+    parts: Parts = field(default=INSTALLED, repr=False)
     resp: RespConfig = field(default_factory=RespConfig)
     http: HttpConfig = field(default_factory=HttpConfig)
     tls: TlsConfig = field(default_factory=TlsConfig)
@@ -723,11 +724,11 @@ class NodeConfig(Component):
         if self.partitions is not None and self.partitions & (self.partitions - 1):
             raise InvalidRequest(f"partitions must be a power of two, not {self.partitions}")
         if self.storage.engine != "log":
-            ENGINES.check(self.storage.engine)
+            self.parts.engines.check(self.storage.engine)
         if self.hash is not None:
-            HASHES.check(self.hash)
+            self.parts.hashes.check(self.hash)
         if self.placement is not None:
-            PLACEMENTS.check(self.placement)
+            self.parts.placements.check(self.placement)
         if self.vnodes is not None and self.placement in (None, "balanced"):
             raise InvalidRequest("the placement balanced has no vnodes: give --placement tokens or copysets")
         self._check_sizes()
@@ -783,7 +784,7 @@ class NodeConfig(Component):
     def _check_transports(self) -> None:
         for address in (self.peer, *self.seed_nodes):
             if address.scheme != TCP:
-                TRANSPORTS.check(address.scheme)
+                self.parts.transports.check(address.scheme)
         told = self.advertise
         if told is not None and (told.scheme, bool(told.path)) != (self.peer.scheme, bool(self.peer.path)):
             raise InvalidRequest(f"advertise {told} and peer {self.peer} must have the same scheme and form")
@@ -861,7 +862,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {item.name: item for item in _all_setti
 """Every option by name, in the order of ``--help``."""
 
 
-def build(values: Mapping[str, Any]) -> NodeConfig:
+def build(values: Mapping[str, Any], available: Parts = INSTALLED) -> NodeConfig:
     """A configuration from options by name; what is not given has its default.
 
     Some defaults follow other options. Limits that must hold a value rise with ``value_bytes_max``.
@@ -899,4 +900,4 @@ def build(values: Mapping[str, Any]) -> NodeConfig:
     parts["limits"]["has_collections_bytes"] = "collections_bytes_max" in given
     own = parts.pop("")
     components = {attribute: _components()[attribute](**chosen) for attribute, chosen in parts.items()}
-    return NodeConfig(**own, **components)
+    return NodeConfig(**own, **components, parts=available)

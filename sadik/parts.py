@@ -5,9 +5,9 @@ A package names each of its parts in an entry point. Sadik's own parts are found
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sadik.errors import InvalidRequest
 
@@ -22,19 +22,26 @@ class PartGroup:
     Attributes:
         group: The name of the group of entry points.
         noun: The word for one part in messages.
+        own: The names and objects of parts that need no entry point.
     """
 
     group: str
     noun: str
     has_built_ins: bool = True
+    own: tuple[tuple[str, Any], ...] = ()
+
+    def with_part(self, name: str, part: object) -> PartGroup:
+        """Return a copy of this group in which ``name`` stands for ``part``."""
+        return replace(self, own=(*self.own, (name, part)))
 
     def names(self) -> list[str]:
         """The names of the installed parts. None of them is imported."""
-        return sorted(_entry_points().select(group=self.group).names)
+        return sorted({*_entry_points().select(group=self.group).names, *dict(self.own)})
 
     def check(self, name: str) -> None:
         """Raise InvalidRequest unless exactly one package has a part of this name. It is not imported."""
-        self._find(name)
+        if name not in dict(self.own):
+            self._find(name)
 
     def load(self, name: str) -> Any:
         """The object that the part's entry point names.
@@ -42,6 +49,8 @@ class PartGroup:
         Raises:
             InvalidRequest: No package has the part, several have it, or it cannot be imported.
         """
+        if name in (own := dict(self.own)):
+            return own[name]
         point = self._find(name)
         try:
             return point.load()
@@ -69,6 +78,18 @@ TRANSPORTS: Final = PartGroup("sadik.transports", "transport")
 PLACEMENTS: Final = PartGroup("sadik.placements", "placement")
 RESOLVERS: Final = PartGroup("sadik.resolvers", "resolver")
 POLICIES: Final = PartGroup("sadik.policies", "policy", has_built_ins=False)
+
+
+class Parts(NamedTuple):
+    """The groups in which one node looks up the names in its options."""
+
+    engines: PartGroup = ENGINES
+    hashes: PartGroup = HASHES
+    placements: PartGroup = PLACEMENTS
+    transports: PartGroup = TRANSPORTS
+
+
+INSTALLED: Final = Parts()
 
 
 def rescan() -> None:

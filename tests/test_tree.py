@@ -105,6 +105,8 @@ EVENT_LOOP_FILES = (
     "node/rebalancing/copy_source.py",
     "node/rebalancing/copying.py",
     "node/rebalancing/moves.py",
+    "node/coordinator/coordinator.py",
+    "node/embedded.py",
     "node/joining.py",
     "node/node.py",
     "node/pace.py",

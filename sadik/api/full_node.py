@@ -44,12 +44,15 @@ from sadik.features.transactions.interface import Replication
 from sadik.features.transactions.quorum import QuorumReplication
 from sadik.node.directory import DataDirectory
 from sadik.node.environment import Environment
+from sadik.node.identity import ALL_FEATURES
 from sadik.node.node import Node
 from sadik.node.repair.delivery import RecordDelivery
 
 
 class FullNode(Node):
     """Builds each feature from the core's services and earlier features, and registers it with the hooks."""
+
+    FEATURES = ALL_FEATURES
 
     def __init__(
         self,

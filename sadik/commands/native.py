@@ -2,8 +2,7 @@
 
 A context names the versions that a read has seen. A write that brings it back replaces exactly these; other
 versions stay as siblings. The empty context covers nothing. A write answers with the context of the new
-state, or with null if siblings remain. A context must not cover values that its client has never seen,
-because the client's next write would lose them (Dynamo 4.4).
+state, or with null if siblings remain.
 
 In an exact bucket a write may have a condition. ``ONLY NEW`` asks for a key without a value, ``ONLY KNOWN``
 for a key with a value, and ``ONLY UNCHANGED`` for exactly the state that the context has seen.
@@ -32,9 +31,12 @@ from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import ANY, Condition, failed, version_of
 from sadik.ids import stamp_ms
-from sadik.kernels import typed, versions
+from sadik.kernels import versions
 from sadik.node.buckets.quorum_names import Quorum
-from sadik.node.data.records import require_values
+from sadik.node.coordinator.writes import (
+    add_version,
+    covered_by,
+)
 from sadik.node.quorums.options import DEFAULT, RequestOptions, parse_options
 
 _QUORUMS: Final = frozenset({"r", "w", "pr", "pw"})
@@ -125,16 +127,9 @@ def _write(
     call: Call, payload: bytes | None, metadata: bytes, covers: versions.Entries | None
 ) -> bytes | None:
     """Store a value or a delete. Returns the new context, or None if other live values remain."""
-    record, ttl_ms = call.record, call.options.ttl_ms
-    if payload is None:
-        record.delete(covers=covers)
-    else:
-        require_values(record)
-        when = default_expiry_ms(call) if ttl_ms is None else call.now_ms + ttl_ms
-        record.put(payload, when, metadata=metadata, covers=covers)
-    if len(record.siblings()) > (payload is not None):
-        return None
-    return call.server.node.contexts.encode(record)
+    ttl_ms = call.options.ttl_ms
+    when = default_expiry_ms(call) if ttl_ms is None else call.now_ms + ttl_ms
+    return add_version(call.server.node.contexts, call.record, covers, payload, metadata, when)
 
 
 def write(call: Call) -> Reply:
@@ -145,12 +140,7 @@ def write(call: Call) -> Reply:
         if not has_versions:
             raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
         request.condition.check(record)
-    covers: versions.Entries | None = ()
-    if request.context:
-        covers = call.server.node.contexts.decode(request.context, record)
-    elif record.readable and typed.is_typed(record.stored):
-        # A counter or a collection has no siblings. A later write ends it.
-        covers = None
+    covers = covered_by(call.server.node.contexts, request.context, record)
     context = _write(call, request.payload, request.metadata, covers)
     return encode(WriteReply(context, version_of(record) if has_versions and context is not None else b""))
 

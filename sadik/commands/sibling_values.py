@@ -19,11 +19,13 @@ from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import Failure, Reply, Special
 from sadik.comms.messages import decoded
-from sadik.errors import LimitReached
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import Condition, version_of
 from sadik.features.transactions.interface import THIS_NODE
 from sadik.kernels import digest, versions
+from sadik.node.coordinator.writes import (
+    check_payload,
+)
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import RequestOptions
 
@@ -132,8 +134,7 @@ class SiblingValues:
         self._server.node.routing.check_options(bucket, options)
         # This raises the error of a key that is too long.
         digest.address_name(bucket, key)
-        if payload is not None and len(payload) > (limit := self._server.value_bytes_max):
-            raise LimitReached(f"the value has {len(payload)} bytes; at most {limit} are taken")
+        check_payload(payload, self._server.value_bytes_max)
         quorums, times = (options.w, options.pw), (options.timeout_ms or 0, options.ttl_ms)
         request = WriteRequest(bucket, key, payload, context, metadata, *quorums, *times, 0, condition)
         job = job_of(Session.of_http(bucket), native.WRITE, native.words_of_write(request))

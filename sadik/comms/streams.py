@@ -27,6 +27,7 @@ from sadik.env.names import HostNames
 from sadik.env.sockets import UrgentSockets
 from sadik.env.tls import TlsStream
 from sadik.errors import InvalidRequest
+from sadik.parts import TRANSPORTS, PartGroup
 from sadik.settings import Address
 
 log = logging.getLogger("sadik.comms")
@@ -60,6 +61,7 @@ class StreamLinks(Links):
         names: HostNames | None = None,
         ipv6_only: bool = False,
         old_secret: bytes | None = None,
+        transports: PartGroup = TRANSPORTS,
     ) -> None:
         super().__init__(
             identity,
@@ -71,6 +73,7 @@ class StreamLinks(Links):
             old_secret=old_secret,
         )
         self._listen = listen
+        self._available = transports
         self._certificates = certificates
         self._names = names or HostNames()
         self._ipv6_only = ipv6_only
@@ -124,7 +127,8 @@ class StreamLinks(Links):
         """Return the transport for an address. Raises InvalidRequest if none is installed."""
         form = address.scheme, bool(address.path)
         if form not in self._transports:
-            self._transports[form] = transport_for(address)(names=self._names, ipv6_only=self._ipv6_only)
+            kind = transport_for(address, self._available)
+            self._transports[form] = kind(names=self._names, ipv6_only=self._ipv6_only)
         return self._transports[form]
 
     def _run_timer(self) -> None:

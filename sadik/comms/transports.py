@@ -13,9 +13,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import ClassVar, TypeAlias
 
-from sadik import parts
 from sadik.env.names import HostNames
 from sadik.errors import InvalidRequest
+from sadik.parts import TRANSPORTS, PartGroup
 from sadik.settings import TCP, Address
 
 ProtocolFactory: TypeAlias = Callable[[], asyncio.BaseProtocol]
@@ -60,13 +60,13 @@ class Transport(ABC):
         """
 
 
-def transport_named(name: str) -> type[Transport]:
+def transport_named(name: str, transports: PartGroup = TRANSPORTS) -> type[Transport]:
     """The class of an installed transport.
 
     Raises:
         InvalidRequest: There is none of this name, or its entry point names something else.
     """
-    found = parts.TRANSPORTS.load(name)
+    found = transports.load(name)
     if not (isinstance(found, type) and issubclass(found, Transport)) or inspect.isabstract(found):
         raise InvalidRequest(
             f"the transport {name!r} must be a subclass of sadik.comms.transports.Transport with the methods "
@@ -75,13 +75,13 @@ def transport_named(name: str) -> type[Transport]:
     return found
 
 
-def transport_for(address: Address) -> type[Transport]:
+def transport_for(address: Address, transports: PartGroup = TRANSPORTS) -> type[Transport]:
     """The class of the transport that serves an address.
 
     Raises:
         InvalidRequest: As ``transport_named``, or the transport takes addresses of the other form.
     """
-    found = transport_named(address.scheme)
+    found = transport_named(address.scheme, transports)
     if found.has_paths != bool(address.path):
         form = "/PATH" if found.has_paths else "HOST:PORT"
         raise InvalidRequest(

@@ -12,10 +12,10 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from sadik import parts
 from sadik.errors import InvalidRequest
 from sadik.kernels import digest as kernel
 from sadik.kernels.buffers import Hasher
+from sadik.parts import HASHES, PartGroup
 from sadik.settings import NAME_PATTERN
 
 DEFAULT: Final = "blake3"
@@ -45,13 +45,13 @@ class AddressHash:
     hasher: Hasher | None
 
 
-def address_hash(name: str) -> AddressHash:
+def address_hash(name: str, hashes: PartGroup = HASHES) -> AddressHash:
     """The installed hash of a name.
 
     Raises:
         InvalidRequest: There is none, or it fails a first trial.
     """
-    function = parts.HASHES.load(name)
+    function = hashes.load(name)
     if name == DEFAULT and function is blake3:
         return AddressHash(name, DEFAULT_LABEL, None)
     if not re.fullmatch(NAME_PATTERN, name):
@@ -81,13 +81,13 @@ def name_in(label: str) -> str:
     return found[1] if found else label
 
 
-def hash_with(label: str) -> AddressHash:
+def hash_with(label: str, hashes: PartGroup = HASHES) -> AddressHash:
     """The installed hash that has a label.
 
     Raises:
         InvalidRequest: No hash has its name, or the hash of this name gives other digests now.
     """
-    found = address_hash(name_in(label))
+    found = address_hash(name_in(label), hashes)
     if found.label != label:
         raise InvalidRequest(
             f"the installed hash {found.name!r} gives other digests ({found.label}, not {label}): install "

@@ -34,6 +34,7 @@ from sadik.members.persistence import ALIVE, LAYOUT, MEMBERS, load_layout, load_
 from sadik.members.placements import BALANCED, Placement
 from sadik.members.staging import LayoutState
 from sadik.members.state import MemberTable
+from sadik.parts import PLACEMENTS, PartGroup
 from sadik.settings import Address
 
 log = logging.getLogger("sadik.members")
@@ -85,6 +86,7 @@ class NodeFacts:
     await_layout: bool = False
     shared: tuple[str, str] | None = None
     placement: Placement | None = None
+    placements: PartGroup = PLACEMENTS
 
 
 class JoinRequest(Packed, frozen=True):
@@ -135,7 +137,7 @@ def chosen_placement(config: NodeConfig) -> Placement | None:
     """The placement that a node's options name, if any. Raises InvalidRequest as ``Placement.chosen``."""
     if config.placement is None and config.vnodes is None:
         return None
-    return Placement.chosen(config.placement, config.vnodes)
+    return Placement.chosen(config.placement, config.vnodes, config.parts.placements)
 
 
 def open_layout(facts: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
@@ -149,7 +151,9 @@ def open_layout(facts: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
         first = Layout.empty(facts.partitions, facts.replicas)
     if facts.founder:
         first = replace(first, placement=facts.placement or BALANCED)
-    state = LayoutState(Layout.empty(facts.partitions, facts.replicas) if LAYOUT in stored else first)
+    state = LayoutState(
+        Layout.empty(facts.partitions, facts.replicas) if LAYOUT in stored else first, facts.placements
+    )
     load_layout(state, stored)
     if state.layout.version and facts.placement not in (None, state.layout.placement):
         log.warning(

@@ -38,6 +38,7 @@ from sadik.members.placements.placing import PlacementFailed, assignment_of
 from sadik.members.plan import LayoutPlan, compare
 from sadik.members.summary import TableSummary
 from sadik.members.view import orders_of
+from sadik.parts import PLACEMENTS, PartGroup
 
 STAGED_MAX: Final = 2 * NODES_MAX
 """The most changes that may be staged until the next commit. Changes that were taken back count, too."""
@@ -76,7 +77,9 @@ def first_layout(
     return next_layout(replace(Layout.empty(partitions, replicas), placement=placement), joins)
 
 
-def next_layout(layout: Layout, changes: Collection[LayoutChange]) -> Layout:
+def next_layout(
+    layout: Layout, changes: Collection[LayoutChange], placements: PartGroup = PLACEMENTS
+) -> Layout:
     """The next version of the layout, with ``changes`` made by its placement.
 
     Its data is still to be copied, unless no node can have data.
@@ -101,7 +104,7 @@ def next_layout(layout: Layout, changes: Collection[LayoutChange]) -> Layout:
         vnodes=placement.vnodes,
         before=kept,
     )
-    rows = assignment_of(placement.name, task)
+    rows = assignment_of(placement.name, task, placements)
     counts = layout.processes | {
         node: count for one in changes for node, count in joining_processes(one).items()
     }
@@ -122,7 +125,9 @@ def _seeds(layout: Layout, heirs: Mapping[NodeId, NodeId], nodes: Sequence[Layou
     return {node.node: seeds[node.node] for node in nodes if seeds[node.node] != node.node}
 
 
-def plan_of(layout: Layout, staged: tuple[LayoutChange, ...]) -> LayoutPlan:
+def plan_of(
+    layout: Layout, staged: tuple[LayoutChange, ...], placements: PartGroup = PLACEMENTS
+) -> LayoutPlan:
     """Plan that makes staged changes of a layout; it carries a refusal where they cannot be committed."""
     after, refusal = layout, ""
     if not staged:
@@ -131,7 +136,7 @@ def plan_of(layout: Layout, staged: tuple[LayoutChange, ...]) -> LayoutPlan:
         refusal = f"the data of layout {layout.version} is still moving: commit when that is over"
     else:
         try:
-            after = next_layout(layout, staged)
+            after = next_layout(layout, staged, placements)
         except PlacementFailed as error:
             refusal = str(error)
         except InvalidRequest as error:
@@ -146,7 +151,8 @@ class LayoutState:
 
     name: Final = "layout"
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, placements: PartGroup = PLACEMENTS) -> None:
+        self._placements = placements
         self.summary = TableSummary()
         self._plan: LayoutPlan | None = None
         self._export = b""
@@ -261,7 +267,7 @@ class LayoutState:
         Cost: the first time after a change as ``assignment.place``.
         """
         if self._plan is None:
-            self._plan = plan_of(self.layout, self.staged)
+            self._plan = plan_of(self.layout, self.staged, self._placements)
         return replace(self._plan, partition_bytes=partition_bytes)
 
     def plan_ahead(self) -> Callable[[], None]:
@@ -272,7 +278,7 @@ class LayoutState:
         layout, staged = self.layout, self.staged
 
         def work() -> None:
-            made = plan_of(layout, staged)
+            made = plan_of(layout, staged, self._placements)
             orders_of(made.after)
             if self.layout is layout and self.staged == staged:
                 self._plan = made

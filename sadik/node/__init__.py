@@ -1,1 +1,1 @@
-"""One node: its replica, its coordinator, and its background work. ``node.py`` connects the parts."""
+"""The Dynamo core. Start reading at ``coordinator/coordinator.py``; ``node.py`` connects the services."""

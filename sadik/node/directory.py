@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from sadik.config import NodeConfig
@@ -51,7 +52,7 @@ class DataDirectory:
 
 
 def open_directory(
-    config: NodeConfig, environment: Environment, identity: IdentityRecord | None
+    config: NodeConfig, environment: Environment, identity: IdentityRecord | None, features: Sequence[str]
 ) -> DataDirectory:
     """Lock the directory, check its identity record, and open the engines.
 
@@ -59,14 +60,14 @@ def open_directory(
         identity: The record for an empty directory, of a node that joins a cluster.
     Raises:
         DirectoryLocked: Another process has it.
-        WrongFormat: It is not this node's, not Sadik's, of a newer format, or was away for too long.
+        WrongFormat: It is not this node's, not Sadik's, of a newer format or other features, or too old.
         StorageError, OSError: It cannot be opened.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
     with contextlib.ExitStack() as undo:
         lock: Lock | None = None
         if config.storage.engine == "memory":
-            identity = identity or found_by(config, clock, entropy)
+            identity = identity or found_by(config, clock, entropy, features)
         else:
             directory = config.data_directory
             files.make_directory(directory)
@@ -87,6 +88,8 @@ def open_directory(
                 await_layout=config.await_layout,
                 slots=not config.without_slots,
                 hash=config.hash,
+                parts=config.parts,
+                features=features,
                 fresh=identity,
             )
         engine = environment.open_engine(config, identity, files, clock, entropy)

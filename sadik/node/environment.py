@@ -20,7 +20,7 @@ from sadik.metrics.registry import Registry
 from sadik.node.identity import IdentityRecord
 from sadik.node.policies import Policies
 from sadik.storage.engine import Engine
-from sadik.storage.installed import HINTS, EngineSetup, open_installed
+from sadik.storage.installed import HINTS, EngineSetup, opener_of
 
 EngineOpener = Callable[[NodeConfig, IdentityRecord, Files, Clock, Entropy], Engine]
 _Links = TypeVar("_Links", bound=StreamLinks)
@@ -42,11 +42,12 @@ def open_engine(
     files: Files,
     clock: Clock,
     entropy: Entropy,
-    opener: Callable[[EngineSetup], Engine] = open_installed,
+    opener: Callable[[EngineSetup], Engine] | None = None,
 ) -> Engine:
     """The configured storage engine on the node's directory."""
     name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
     directory = f"{config.data_directory}/{name}"
+    opener = opener or opener_of(config.storage.engine, config.parts.engines)
     return opener(EngineSetup(name, directory, files, clock, entropy, identity.partitions, segment_bytes))
 
 
@@ -57,7 +58,7 @@ def open_hint_engine(
     clock: Clock,
     entropy: Entropy,
     tables: int = _HINT_TABLES,
-    opener: Callable[[EngineSetup], Engine] = open_installed,
+    opener: Callable[[EngineSetup], Engine] | None = None,
 ) -> Engine:
     """The storage engine for hints, in a directory of its own.
 
@@ -69,6 +70,7 @@ def open_hint_engine(
         config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))
     )
     directory = f"{config.data_directory}/{HINTS}"
+    opener = opener or opener_of(config.storage.engine, config.parts.engines)
     return opener(EngineSetup(config.storage.engine, directory, files, clock, entropy, tables, segment_bytes))
 
 
@@ -114,4 +116,5 @@ class Environment:
             names=self.names,
             ipv6_only=config.ipv6_only(config.peer),
             old_secret=config.old_secret,
+            transports=config.parts.transports,
         )

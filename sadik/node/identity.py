@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import TypeVar
 
@@ -27,7 +28,7 @@ from sadik.hashing.address_hash import DEFAULT, DEFAULT_LABEL, address_hash, has
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
 from sadik.members.bootstrap import NodeFacts, away_ms, chosen_placement
-from sadik.parts import ENGINES
+from sadik.parts import INSTALLED, Parts
 from sadik.storage.engine import Engine
 from sadik.storage.log_files import NO_ROOM
 from sadik.storage.segment_file import replace_file
@@ -49,6 +50,18 @@ HASH_WITH_SLOTS = HASH + _SLOTS
 
 Versions without slots do not know this hash. So they refuse the cluster and its directories.
 """
+_FEATURES = "+features="
+ALL_FEATURES = (
+    "access",
+    "backups",
+    "caches",
+    "collections",
+    "conversions",
+    "events",
+    "strong-consistency",
+    "transactions",
+)
+"""The features of ``sadik-node``. Any other set is appended to the hash, which earlier versions refuse."""
 _IGNORED_NAMES = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
 """Names that an empty directory may have; systems put the last two there."""
 
@@ -59,7 +72,7 @@ class IdentityRecord(msgspec.Struct, frozen=True):
     Attributes:
         cluster_id: 32 hex digits, drawn when the cluster was founded.
         partitions: Q, how many parts the token space has; a power of two.
-        hash: The label of the hash of addresses, with ``+slots`` behind it if ``has_slots``.
+        hash: The label of the hash of addresses, then ``+slots`` if ``has_slots``, then the ``features``.
         directory: 16 hex digits, drawn with the record: tells this directory from any other of the same node.
         founder: The cluster was founded here, so its first layout is made here.
         await_layout: The first layout has no nodes until the first commit, after a restart too.
@@ -82,12 +95,18 @@ class IdentityRecord(msgspec.Struct, frozen=True):
     @property
     def has_slots(self) -> bool:
         """Whether the numbered databases begin with the property ``slots``."""
-        return self.hash.endswith(_SLOTS)
+        return self.hash.partition(_FEATURES)[0].endswith(_SLOTS)
 
     @property
     def hash_label(self) -> str:
         """``AddressHash.label`` of the cluster's hash."""
-        return self.hash.removesuffix(_SLOTS)
+        return self.hash.partition(_FEATURES)[0].removesuffix(_SLOTS)
+
+    @property
+    def features(self) -> Sequence[str]:
+        """The features of the cluster's founder, which every node must have."""
+        _, is_listed, names = self.hash.partition(_FEATURES)
+        return tuple(filter(None, names.split(","))) if is_listed else ALL_FEATURES
 
     @property
     def directory_id(self) -> int:
@@ -118,6 +137,7 @@ class IdentityRecord(msgspec.Struct, frozen=True):
             capacity=config.peers.capacity,
             shared=config.shared,
             placement=chosen_placement(config),
+            placements=config.parts.placements,
         )
 
 
@@ -134,6 +154,8 @@ def read_or_found(
     await_layout: bool = False,
     slots: bool = False,
     hash: str | None = None,
+    parts: Parts = INSTALLED,
+    features: Sequence[str] = ALL_FEATURES,
     fresh: IdentityRecord | None = None,
 ) -> IdentityRecord:
     """Read a directory's identity record. In an empty directory, found a cluster of one node.
@@ -147,7 +169,15 @@ def read_or_found(
         StorageFull: No room for the record of an empty directory.
     """
     record = read(
-        files, directory, cluster=cluster, node_id=node_id, partitions=partitions, engine=engine, hash=hash
+        files,
+        directory,
+        cluster=cluster,
+        node_id=node_id,
+        partitions=partitions,
+        engine=engine,
+        hash=hash,
+        parts=parts,
+        features=features,
     )
     if record is None:
         record = fresh or found(
@@ -160,6 +190,8 @@ def read_or_found(
             await_layout=await_layout,
             slots=slots,
             hash=hash,
+            parts=parts,
+            features=features,
         )
         write(files, directory, record)
     return record
@@ -174,9 +206,11 @@ def read(
     partitions: int | None,
     engine: str,
     hash: str | None = None,
+    parts: Parts = INSTALLED,
+    features: Sequence[str] = ALL_FEATURES,
 ) -> IdentityRecord | None:
     """Read a directory's identity record; None if the directory is empty. See ``read_or_found``."""
-    record = _read_either(files, directory)
+    record = _read_either(files, directory, parts)
     if record is None:
         foreign = [name for name in files.names(directory) if not name.startswith(_IGNORED_NAMES)]
         nodes = sorted(name for name in foreign if files.exists(f"{directory}/{name}/{FILE_NAME}"))
@@ -190,6 +224,7 @@ def read(
                 f"{directory} is not empty and has no {FILE_NAME} file: not a Sadik data directory"
             )
         return None
+    _check_features(record, features, directory)
     _check_engine(files, directory, record)
     if node_id is None and node_of(record.node_id) != record.node_id:
         raise WrongFormat(
@@ -207,19 +242,27 @@ def read(
             raise WrongFormat(
                 f"{directory} was born with {fact} {actual!r}; it cannot be started with {wanted!r}"
             )
-    _check_hash(record, f"{directory} cannot be started: it was born with")
+    _check_hash(record, parts, f"{directory} cannot be started: it was born with")
     return record
 
 
-def _check_hash(record: IdentityRecord, who_has: str) -> None:
+def _check_features(record: IdentityRecord, features: Sequence[str], subject: str) -> None:
+    """Raise WrongFormat unless the features match. An extra one would send messages that no peer serves."""
+    if missing := sorted({*record.features} - {*features}):
+        raise WrongFormat(f"{subject} needs features that this node lacks: {', '.join(missing)}")
+    if extra := sorted({*features} - {*record.features}):
+        raise WrongFormat(f"{subject} was created without features that this node has: {', '.join(extra)}")
+
+
+def _check_hash(record: IdentityRecord, parts: Parts, who_has: str) -> None:
     """Raise WrongFormat unless the hash of a record is installed."""
     try:
-        hash_with(record.hash_label)
+        hash_with(record.hash_label, parts.hashes)
     except InvalidRequest as error:
         raise WrongFormat(f"{who_has} hash {name_in(record.hash_label)!r}, but {error}") from error
 
 
-def _read_either(files: Files, directory: str) -> IdentityRecord | None:
+def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord | None:
     """The record, or its copy where it is missing or damaged; None without both. Raises WrongFormat."""
     path = f"{directory}/{FILE_NAME}"
     if not files.exists(path):
@@ -230,7 +273,7 @@ def _read_either(files: Files, directory: str) -> IdentityRecord | None:
         except WrongFormat as error:
             refusal = error
     # Each engine has a directory of its name.
-    copy = next((one for engine in ENGINES.names() if (one := _read_copy(files, directory, engine))), None)
+    copy = next(filter(None, (_read_copy(files, directory, name) for name in parts.engines.names())), None)
     if copy is not None:
         log.warning("%s is missing or damaged, and is made again from its copy", path)
         write(files, directory, copy)
@@ -288,15 +331,18 @@ def found(
     await_layout: bool = False,
     slots: bool = False,
     hash: str | None = None,
+    parts: Parts = INSTALLED,
+    features: Sequence[str] = ALL_FEATURES,
 ) -> IdentityRecord:
     """Make the identity record of a node that founds a cluster. None stands for a default."""
+    listed = "" if {*features} == {*ALL_FEATURES} else _FEATURES + ",".join(sorted(features))
     return IdentityRecord(
         format=FORMAT,
         cluster_id=entropy.random_bytes(16).hex(),
         cluster=cluster or "sadik",
         node_id=node_id or f"node-{entropy.random_bytes(4).hex()}",
         partitions=partitions or 1024,
-        hash=address_hash(hash or DEFAULT).label + (_SLOTS if slots else ""),
+        hash=address_hash(hash or DEFAULT, parts.hashes).label + (_SLOTS if slots else "") + listed,
         engine=engine,
         created_ms=clock.wall_ms(),
         directory=f"{random_uint64(entropy):016x}",
@@ -304,7 +350,9 @@ def found(
     )
 
 
-def found_by(config: NodeConfig, clock: Clock, entropy: Entropy) -> IdentityRecord:
+def found_by(
+    config: NodeConfig, clock: Clock, entropy: Entropy, features: Sequence[str] = ALL_FEATURES
+) -> IdentityRecord:
     """A new record of a node that founds its cluster with these options."""
     return found(
         cluster=config.cluster,
@@ -316,6 +364,8 @@ def found_by(config: NodeConfig, clock: Clock, entropy: Entropy) -> IdentityReco
         await_layout=config.await_layout,
         slots=not config.without_slots,
         hash=config.hash,
+        parts=config.parts,
+        features=features,
     )
 
 
@@ -329,6 +379,8 @@ def joined(
     wanted_cluster: str | None,
     wanted_partitions: int | None,
     wanted_hash: str | None = None,
+    parts: Parts = INSTALLED,
+    features: Sequence[str] = ALL_FEATURES,
 ) -> IdentityRecord:
     """An identity record for a node that joins the cluster of its seeds.
 
@@ -338,20 +390,21 @@ def joined(
     Raises:
         WrongFormat: The cluster differs from what the operator has set, or its hash is not installed.
     """
+    record = msgspec.structs.replace(
+        record, cluster=cluster, cluster_id=cluster_id, partitions=partitions, hash=hash, founder=False
+    )
     for fact, wanted, actual in (
         ("name", wanted_cluster, cluster),
         ("partitions", wanted_partitions, partitions),
-        ("hash", wanted_hash, name_in(hash.removesuffix(_SLOTS))),
+        ("hash", wanted_hash, name_in(record.hash_label)),
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
                 f"the cluster of the seeds has {fact} {actual!r}; a node cannot join it with {wanted!r}"
             )
     check_partitions(partitions)
-    record = msgspec.structs.replace(
-        record, cluster=cluster, cluster_id=cluster_id, partitions=partitions, hash=hash, founder=False
-    )
-    _check_hash(record, "this node cannot join the cluster of the seeds: it has")
+    _check_features(record, features, "the cluster of the seeds")
+    _check_hash(record, parts, "this node cannot join the cluster of the seeds: it has")
     return record
 
 

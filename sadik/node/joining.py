@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -30,7 +30,9 @@ class _JoinLinks(SeedLinks, StreamLinks):
     """The links of a node that has no identity record yet."""
 
 
-async def join_cluster(config: NodeConfig, environment: Environment) -> Joined:
+async def join_cluster(
+    config: NodeConfig, environment: Environment, features: Sequence[str] = identity.ALL_FEATURES
+) -> Joined:
     """Ask the seed nodes for the cluster of a new directory, until one knows it or this node founds it.
 
     Returns:
@@ -53,6 +55,8 @@ async def join_cluster(config: NodeConfig, environment: Environment) -> Joined:
         entropy=entropy,
         slots=not config.without_slots,
         hash=config.hash,
+        parts=config.parts,
+        features=features,
     )
     newcomer = Identity(
         config.cluster or "", "", NodeId(record.node_id), random_uint64(entropy), record.directory_id
@@ -85,6 +89,8 @@ async def join_cluster(config: NodeConfig, environment: Environment) -> Joined:
         wanted_cluster=config.cluster,
         wanted_partitions=config.partitions,
         wanted_hash=config.hash,
+        parts=config.parts,
+        features=features,
     )
     stored = answer.stored()
     if config.storage.engine != "memory":

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Self
+from typing import ClassVar, Self
 
 from sadik.causality.clock import HybridClock
 from sadik.causality.context import context_key
@@ -29,6 +29,7 @@ from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.cluster_state import ClusterState
 from sadik.node.coordinator.batches import TICK_MS, Batches
 from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.forwards import ForwardService
 from sadik.node.coordinator.readiness import Readiness
@@ -80,6 +81,9 @@ _REFILL = "refill"
 class Node:
     """A node without features or client listeners. ``open`` creates it on the running event loop."""
 
+    FEATURES: ClassVar[tuple[str, ...]] = ()
+    """The names of the features that a subclass adds. All nodes of a cluster have the same."""
+
     def __init__(
         self,
         config: NodeConfig,
@@ -111,7 +115,7 @@ class Node:
     def open(cls, config: NodeConfig, environment: Environment, joined: Joined = (None, {})) -> Self:
         """Build a node from the result of ``join_cluster``. Raises like ``open_directory``."""
         identity, kept = joined
-        directory = open_directory(config, environment, identity)
+        directory = open_directory(config, environment, identity, cls.FEATURES)
         try:
             node = cls(config, environment, directory, kept)
             node._subscribe()
@@ -126,7 +130,8 @@ class Node:
     def _build_storage(self) -> None:
         engine, clock, identity, config = self.engine, self.clock, self.identity, self.config
         limits, storage = config.limits, config.storage
-        hasher, offset_max_ms = hash_with(identity.hash_label).hasher, limits.clock_offset_max_ms
+        hasher = hash_with(identity.hash_label, config.parts.hashes).hasher
+        offset_max_ms = limits.clock_offset_max_ms
         self.trees = Trees(identity.partitions.bit_length() - 1)
         self.buckets = BucketRegistry(
             engine,
@@ -227,6 +232,9 @@ class Node:
             instruments=self.instruments,
         )
         self.barrier = Barrier(peers, hints, lambda: batches.quorums.flying)
+        data_path = batches, self.routing, store, self.fallback, self.contexts, peers
+        self.coordinator = Coordinator(*data_path, self.barrier, self.readiness, config.limits)
+        self.get, self.put, self.delete = self.coordinator.get, self.coordinator.put, self.coordinator.delete
 
     def _build_repair(self) -> None:
         config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
@@ -370,6 +378,7 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
+        self.coordinator.serve_writes()
 
     def _check_disk(self) -> None:
         """Take up the stored layout, and record whether the disk may lack acknowledged writes."""

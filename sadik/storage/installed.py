@@ -11,7 +11,7 @@ from sadik.env.clock import Clock, SystemClock
 from sadik.env.entropy import Entropy, SystemEntropy
 from sadik.env.files import Files, SystemFiles
 from sadik.errors import InvalidRequest
-from sadik.parts import ENGINES
+from sadik.parts import ENGINES, PartGroup
 from sadik.storage.engine import Engine
 
 HINTS: Final = "hints"
@@ -39,13 +39,13 @@ class EngineSetup:
     segment_bytes_max: int = 128 << 20
 
 
-def opener_of(name: str) -> Callable[[EngineSetup], Engine]:
+def opener_of(name: str, engines: PartGroup = ENGINES) -> Callable[[EngineSetup], Engine]:
     """The method ``open_for`` of the class that an entry point names.
 
     Raises:
         InvalidRequest: No package has a usable engine of this name.
     """
-    found = ENGINES.load(name)
+    found = engines.load(name)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
             f"the storage engine {name!r} needs another name, because it names a directory: use lowercase "

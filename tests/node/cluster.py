@@ -217,6 +217,8 @@ class Cluster:
         disks: Disks of all nodes that ever ran.
     """
 
+    node_class: Any = FullNode
+
     def __init__(
         self,
         count: int,
@@ -295,12 +297,14 @@ class Cluster:
         first = self.lives[self.names[0]].node
         if len(self.names) > 1:
             await self.wait_until(lambda: self.is_linked(), "the nodes meet")
-            joining = self.names[1 : len(self.names) - self._spares]
-            for name in joining:
-                document = await first.administration.stage({"action": "join", "node": name})
-            if joining:
-                await first.administration.commit(document["version"], force=False)
+            if joining := self.names[1 : len(self.names) - self._spares]:
+                await self._add_nodes(first, joining)
         await self.wait_until(self.is_settled, "all have the layout")
+
+    async def _add_nodes(self, first: Any, names: Sequence[str]) -> None:
+        for name in names:
+            document = await first.administration.stage({"action": "join", "node": name})
+        await first.administration.commit(document["version"], force=False)
 
     async def open(self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0) -> FullNode:
         """Start a node on its disk, or on ``files``; on an empty one it is born anew."""
@@ -331,7 +335,7 @@ class Cluster:
             ),
             registry=Registry(),
         )
-        node = FullNode.open(config, environment, (self._birth(config, clock, entropy), {}))
+        node = self.node_class.open(config, environment, (self._birth(config, clock, entropy), {}))
         if self._founder is None:
             self._founder = node.identity
         self.lives[name] = Life(node, mortal, disk, clock, worker)
@@ -358,6 +362,7 @@ class Cluster:
             engine=config.storage.engine,
             clock=clock,
             entropy=entropy,
+            features=self.node_class.FEATURES,
         )
         if self._founder is None:
             return record
@@ -369,6 +374,7 @@ class Cluster:
             hash=self._founder.hash,
             wanted_cluster=None,
             wanted_partitions=None,
+            features=self.node_class.FEATURES,
         )
 
     def crash(self, name: str) -> SimFiles:

@@ -25,9 +25,12 @@ from sadik.errors import Misrouted, Unavailable
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.features.transactions.conditions import Condition
 from sadik.ids import NodeId
-from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX, Batches
 from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.writes import (
+    Write,
+    Written,
+)
 from sadik.node.data.items import BucketName
 from sadik.node.quorums.options import RequestOptions
 
@@ -95,29 +98,15 @@ class CallsRequest(Packed, array_like=True, frozen=True):
     tag: int = 0
 
 
-class WriteRequest(Packed, array_like=True, frozen=True):
-    """One write with context, from HTTP. A ``payload`` of None deletes. A time of 0 is the default."""
+class WriteRequest(Write, frozen=True):
+    """A write from HTTP, which may have a condition."""
 
-    bucket: bytes
-    key: bytes
-    payload: bytes | None
-    context: bytes | None
-    metadata: bytes
-    w: Quorum | None
-    pw: int | None
-    timeout_ms: int
-    ttl_ms: int | None
-    layout: int = 0
     condition: Condition | None = None
 
 
-class WriteReply(Packed, array_like=True, frozen=True):
-    """The result of a write. It has no context if siblings remain that the client has not seen.
+class WriteReply(Written, frozen=True):
+    """The result of a write. In an exact bucket it has a ``version`` (``conditions.version_of``)."""
 
-    A value that was written to an exact bucket has a ``version`` (``conditions.version_of``).
-    """
-
-    context: bytes | None
     version: bytes = b""
 
 

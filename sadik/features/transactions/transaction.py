@@ -29,6 +29,9 @@ from sadik.features.transactions.keys_ahead import KeysAhead
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import digest, typed, versions
 from sadik.node.buckets.facts import Bucket
+from sadik.node.coordinator.writes import (
+    check_version_set,
+)
 from sadik.node.data import amounts
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record, RecordOwner
@@ -572,13 +575,8 @@ class Transaction(RecordOwner):
             record = self.log[at]
             stored = record.stored
             self.size += len(stored)
-            if len(stored) > self._set_bytes_max:
-                raise LimitReached(f"the values of this key would take more than {self._set_bytes_max} bytes")
-            limit = self._siblings_max
-            if self._limits_siblings and len(versions.decode(stored)[1]) > limit:
-                raise LimitReached(
-                    f"more than {limit} siblings would remain; read the key and write with its context"
-                )
+            if self._limits_siblings or len(stored) > self._set_bytes_max:
+                check_version_set(stored, self._set_bytes_max, self._siblings_max)
 
     def refusal_of(self, mark: int) -> SadikError | None:
         """The error of an earlier commit that the changes since a mark would meet again."""

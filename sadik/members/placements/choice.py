@@ -9,7 +9,7 @@ import msgspec
 
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
-from sadik.parts import PLACEMENTS
+from sadik.parts import PLACEMENTS, PartGroup
 
 _VNODES_DEFAULT: Final = {"tokens": 256, "copysets": 3}
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -27,14 +27,16 @@ class Placement(msgspec.Struct, frozen=True, array_like=True):
     vnodes: int = 0
 
     @classmethod
-    def chosen(cls, name: str | None = None, vnodes: int | None = None) -> Placement:
+    def chosen(
+        cls, name: str | None = None, vnodes: int | None = None, placements: PartGroup = PLACEMENTS
+    ) -> Placement:
         """An installed placement. None stands for the default placement, and for its default of vnodes.
 
         Raises:
             InvalidRequest: No such placement is installed, or it cannot have these vnodes.
         """
         name = BALANCED.name if name is None else name
-        PLACEMENTS.check(name)
+        placements.check(name)
         if vnodes == 0:
             raise InvalidRequest(f"vnodes must be 1 to {VNODES_MAX}, not 0")
         made = cls(name, vnodes or _VNODES_DEFAULT.get(name, 0))

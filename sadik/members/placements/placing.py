@@ -12,7 +12,7 @@ import numpy.typing as npt
 from sadik.errors import InvalidRequest
 from sadik.members.placements.task import Task
 from sadik.members.shares import SpreadBounds
-from sadik.parts import PLACEMENTS
+from sadik.parts import PLACEMENTS, PartGroup
 
 Matrix = npt.NDArray[np.int64]
 
@@ -24,14 +24,14 @@ class PlacementFailed(InvalidRequest):
     """A placement is not installed, has raised an error, or has returned no valid lists."""
 
 
-def assignment_of(name: str, task: Task) -> npt.NDArray[np.uint16]:
+def assignment_of(name: str, task: Task, placements: PartGroup = PLACEMENTS) -> npt.NDArray[np.uint16]:
     """The replicas of each partition by a placement: shape (``task.partitions``, ``task.replicas``).
 
     Raises:
         PlacementFailed: With the placement's name and its fault.
     """
     try:
-        place = PLACEMENTS.load(name)
+        place = placements.load(name)
     except InvalidRequest as error:
         raise PlacementFailed(str(error)) from error
     try:
