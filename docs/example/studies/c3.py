@@ -4,9 +4,9 @@ Six nodes hold three copies of each key, so half of all reads are forwarded. The
 20 ms longer. Its own clients are left out of the figures, because no choice of replicas helps them.
 """
 
-from sadik.node.policies import ReplicaSelection
 from sadik_example.c3 import C3
 
+from sadik.node.policies import ReplicaSelection
 from sadik.study import Plot, mean_of, quantile_of
 from sadik.study.experiment import Experiment, Setting
 
