@@ -1,7 +1,4 @@
-"""Transactions on keys of several partitions: the switch to one coordinator, and the CROSSSLOT error.
-
-This module is compiled (``cross_partition.pxd``).
-"""
+"""Transactions on keys of several partitions: the switch to one coordinator, and the CROSSSLOT error."""
 
 from __future__ import annotations
 

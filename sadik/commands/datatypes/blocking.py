@@ -6,8 +6,6 @@ client has gone by then, the element is put back. In MULTI and in scripts no com
 Each command has a handler that pops without waiting, and a coroutine that tries key after key by other
 commands (``commands/waiting.py``). The coroutine runs if the command has to wait, or has keys of several
 coordinators.
-
-This module is compiled (``blocking.pxd``).
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Concurrent writes leave siblings, as with every string. PFADD, PFCOUNT and PFMERGE take the union of them, so
 no element is lost; GET shows the newest one.
-
-This module is compiled (``hyperloglog.pxd``).
 """
 
 from __future__ import annotations

@@ -7,8 +7,6 @@ between the two writes leaves both keys. A new value or element that reaches the
 exact bucket refuses keys of two partitions.
 
 A transaction has one bucket. So MOVE, and COPY into another database, always take several steps.
-
-This module is compiled (``copying.pxd``).
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Commands on keys of any type, such as DEL, EXISTS and TYPE, and the parsing of buckets and cursors.
-
-This module is compiled (``keys.pxd``).
-"""
+"""Commands on keys of any type, such as DEL, EXISTS and TYPE, and the parsing of buckets and cursors."""
 
 from __future__ import annotations
 
