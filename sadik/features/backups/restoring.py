@@ -4,7 +4,7 @@ The keys are placed anew: this cluster may have other nodes, another layout, ano
 properties than the one that was backed up. Merging is idempotent, so a restore may be repeated. Old records
 of this cluster's own backups stay out, because their deletes may be forgotten.
 
-The keys of an exact bucket go to the owners of their partitions instead (``exact/restoring.py``). Each
+The keys of an exact bucket go to the owners of their partitions instead (``consistent/restoring.py``). Each
 packet must have the form that its bucket has here.
 """
 
