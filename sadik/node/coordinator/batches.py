@@ -132,7 +132,9 @@ class Batches:
             hint_sync=fallback.sync,
             missed=MissedWrites(hints, instruments.hints_lost),
             run_protocol=lambda flight, index: self.protocol.run(flight, index, self.view),
-            differences=DivergentReads(store, peers, instruments, self.run, read_repair),
+            differences=DivergentReads(
+                store, peers, instruments, self.run, lambda item: fallback.merge(item, self.view), read_repair
+            ),
             health=self.health,
             instruments=instruments,
             policy=replica_selection,

@@ -23,7 +23,7 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
 from sadik.node.coordinator.read_repair import ReadRepair, find_stale, learn_differences, repair_own
-from sadik.node.data.items import READ_REPAIR, encode_items
+from sadik.node.data.items import READ_REPAIR, Item, encode_items
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
@@ -40,6 +40,7 @@ class DivergentReads:
         peers: Peers,
         instruments: CoordinatorInstruments,
         run: Callable[[Flight, int], None],
+        keep_hint: Callable[[Item], None],
         policy: ReadRepair | None,
     ) -> None:
         self._policy = None if policy is None else PolicyGuard(policy)
@@ -47,7 +48,7 @@ class DivergentReads:
         self._now_ns = store.clock.monotonic_ns
         self._peers = peers
         self._instruments = instruments
-        self._run = run
+        self._run, self._keep_hint = run, keep_hint
 
     def learn(self, request: ReplicaRequest, payload: bytes, flying: Iterable[Flight]) -> bytes:
         """Merge the sets by which a replica differs. Returns a byte for each read: 1 if the answer counts.
@@ -122,7 +123,11 @@ class DivergentReads:
             end(is_made=not answered.errors)
 
         flight.open += 1
-        if not repair_own(store, list(items.values())):
+        if flight.is_fallback:
+            # Only a handler creates a collection on hints. With the tombstone, the client's retry gets there.
+            for item in items.values():
+                self._keep_hint(item)
+        if flight.is_fallback or not repair_own(store, list(items.values())):
             end(is_made=False)
             return
         pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 
 import numpy as np
 
@@ -152,6 +153,12 @@ class FallbackCoordinator(DotSource):
                 raise failed from None
             record.changed = False
         return ticket
+
+    def merge(self, item: Item, view: View) -> None:
+        """Add another fallback's version set to the hints, if they have room."""
+        bucket = self._store.buckets.of(item[1])
+        with suppress(StorageError, LimitReached):
+            self._keep(view, *item, view.targets(bucket.properties.n, bucket.name))
 
     async def keep_hinted(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
         """Before keys leave this node, durably copy their version sets into the hints that name them.

@@ -197,3 +197,30 @@ def test_an_update_whose_hint_is_not_kept_is_refused(
             assert not error.maybe_applied
 
     run(story())
+
+
+def test_a_fallback_learns_that_its_hinted_collection_was_deleted() -> None:
+    async def story() -> None:
+        async with cluster(5) as nodes:
+            *primaries, first, second = nodes.preference(b"h")
+            for name in primaries:
+                nodes.crash(name)
+            await nodes.wait_until(nodes.is_agreed)
+            await nodes.pass_s(1)
+            client, other = nodes.connect(first), nodes.node(second)
+            assert await client.call(b"HSET", b"h", b"old", b"1") == b":1\r\n"
+            await nodes.pass_s(0.1)
+            (record,) = other.store.records([(other.buckets.get(BUCKET), b"h")]).values()
+            other.fallback.adopt(record)
+            record.delete()
+            other.fallback.keep([record], other.batches.view)
+            await nodes.pass_s(0.1)
+            nodes.delay = lambda: 0.01
+            began_s = nodes.loop.time()
+            assert b"may have been applied" in await client.call(b"HSET", b"h", b"new", b"1")
+            assert nodes.loop.time() - began_s < 0.1
+            assert (await client.call(b"HSET", b"h", b"new", b"1")).startswith(b":")
+            assert await client.call(b"HKEYS", b"h") == b"*1\r\n" + bulk(b"new")
+            assert nodes.node(first).engine.get(record.digest) is None
+
+    run(story())
