@@ -170,6 +170,21 @@ def _series_begins(stored: bytes) -> int:
     return amounts.series_start(newest) if newest.kind == typed.TOTAL else newest.stamp
 
 
+def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> bytes:
+    """Reset this node's share of a counter to the increment that read ``i`` answers.
+
+    Increments of later batches may reach a replica before the read, and two clients would get the same sum.
+    """
+    if not i or batch.kinds[i - 1] != columns.ADD or not (written := batch.set(i - 1)):
+        return merged
+    own = max(versions.decode(written)[1], key=lambda value: value.stamp)
+    entries, values = versions.decode(merged)
+    others = [value for value in values if (value.actor, value.kind) != (own.actor, typed.TOTAL)]
+    if own in values or others == values:
+        return merged
+    return versions.encode(entries, sorted([own, *others]))
+
+
 def _seen(flight: Flight, i: int) -> bytes:
     """The set that read ``i`` sees. A pipeline never sees its own later writes.
 
@@ -179,6 +194,7 @@ def _seen(flight: Flight, i: int) -> bytes:
     merged, latest = flight.merged.get(i), memoryview(flight.batch.latest).cast("i")[i]
     if merged is None:
         return flight.after(i)
+    merged = _without_later_increments(flight.batch, i, merged)
     if latest < i or not (last := flight.batch.set(latest)) or versions.merge(merged, last) != merged:
         return merged
     own = flight.after(i)

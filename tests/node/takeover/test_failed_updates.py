@@ -173,6 +173,14 @@ def test_updates_after_a_takeover_lose_to_a_blind_write_that_was_in_flight(write
     run(story())
 
 
+def increment_only_at(nodes: Nodes, name: str, *, is_field: bool) -> None:
+    store = nodes.node(name).store
+    key = store.buckets.get(b"0"), b"k"
+    *_, record = store.records([key, *[(*key, bytes((typed.HASH,)) + b"f")] * is_field]).values()
+    record.add(amounts.UNIT)
+    store.commit([record])
+
+
 @pytest.mark.parametrize("gap_s", [0.02, 1], ids=["overlapping", "sequential"])
 @pytest.mark.parametrize(("count", "words"), [(3, ["INCR", b"k"]), (5, ["HINCRBY", b"k", "f", 1])])
 def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, gap_s):
@@ -182,11 +190,7 @@ def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, 
             await done(nodes.caller("n1"), [words])
             await nodes.pass_s(0.1)
             first, ahead, behind = nodes.preference(b"k")[:3]
-            store = nodes.node(ahead).store
-            key = store.buckets.get(b"0"), b"k"
-            *_, record = store.records([key, *[(*key, bytes((typed.HASH,)) + b"f")] * (count > 3)]).values()
-            record.add(amounts.UNIT)
-            store.commit([record])
+            increment_only_at(nodes, ahead, is_field=count > 3)
             # The first increment hears from the replica that is ahead, and the second from the other one.
             slow_link(nodes, first, behind, 0.03)
             slow_link(nodes, first, ahead, 0.02)
@@ -195,5 +199,29 @@ def test_a_failed_increment_on_one_replica_makes_no_number_repeat(count, words, 
             slow_link(nodes, first, ahead, 0.045)
             later = await done(nodes.caller(first), [words])
             assert await earlier + later == [3, 4]
+
+    run(story())
+
+
+@pytest.mark.parametrize("words", [["INCR", b"k"], ["HINCRBY", b"k", "f", 1]])
+def test_an_increment_does_not_count_a_later_one_that_has_overtaken_its_read(words):
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await nodes.wait_until(nodes.are_all_in)
+            await done(nodes.caller("n1"), [words])
+            await nodes.pass_s(0.1)
+            first, ahead, behind = nodes.preference(b"k")
+            increment_only_at(nodes, ahead, is_field=len(words) > 2)
+            slow_link(nodes, first, ahead, 0.04)
+            slow_link(nodes, first, behind, 0.045)
+            calls = []
+            for _ in range(2):
+                calls.append(asyncio.create_task(done(nodes.caller(first), [words])))
+                await nodes.pass_s(0.015)
+            entries = nodes.node(first).engine.scan(b"", b"\xff" * 16, 10)
+            nodes.node(ahead).store.merge_items(
+                [(entry.digest, entry.name, entry.value) for entry in entries]
+            )
+            assert await asyncio.gather(*calls) == [[3], [4]]
 
     run(story())
