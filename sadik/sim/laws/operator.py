@@ -62,7 +62,18 @@ class Operator:
 
     async def wait_recovered(self) -> str:
         """Wait until all nodes serve, no data moves and no hint waits. Returns the obstacle that remains."""
-        return await self.wait_for(self._obstacle)
+        copied = 0
+        while obstacle := await self.wait_for(self._obstacle):
+            # With one key per page and slow links a copy takes minutes. It is no trap while it advances.
+            moves = await self.ask("GET", "/v1/moves")
+            if (
+                not moves.ok
+                or moves.document["step"] != "copying"
+                or moves.document["partitions_done"] <= copied
+            ):
+                break
+            copied = moves.document["partitions_done"]
+        return obstacle
 
     async def _obstacle(self) -> str:
         versions = set()
