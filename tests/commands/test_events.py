@@ -338,6 +338,28 @@ def test_the_operand_of_a_condition_is_no_expiry() -> None:
     run(story())
 
 
+@pytest.mark.deep
+def test_a_replica_that_reaches_only_a_fallback_announces_no_old_expiry() -> None:
+    async def story() -> None:
+        async with serving(4, "plain") as nodes:
+            keys = [key for key in range(99) if nodes.preference(b"%d" % key)[3] == "n1"]
+            listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n2")
+            await caller.pipeline([["SET", key, 1, "EX", 4] for key in keys])
+            await nodes.pass_s(0.01)
+            # Neither the replica nor the fallback gets the renewal.
+            hints = nodes.node("n1").hints
+            hints.add_sets = lambda owner, items: 0
+            await nodes.isolate("n4", "n2", "n3")
+            await nodes.pass_s(0.5)
+            assert await caller.pipeline([["PERSIST", key] for key in keys]) == [1] * len(keys) != []
+            assert await heard(listener, 6) == []
+            del hints.add_sets
+            await nodes.heal()
+            assert await heard(listener, 6) == []
+
+    run(story())
+
+
 def test_the_processes_of_a_node_that_is_cut_off_announce_no_old_expiry() -> None:
     async def story() -> None:
         async with serving(3, "plain") as nodes:

@@ -32,6 +32,7 @@ from sadik.kernels import digest
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
+from sadik.node.data.items import digest_in_bucket
 from sadik.node.hooks import Feature
 
 log = logging.getLogger("sadik.coordinator")
@@ -190,6 +191,16 @@ class Endings(Feature):
 
     def check(self, ending: Ending, *, is_late: bool = False) -> None:
         """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
+        if indirect := self._batches.routes.indirect:
+            view, bucket = self._batches.view, ending.bucket
+            targets = view.targets(bucket.properties.n, bucket.name)
+            partition = view.partition_of(digest_in_bucket(bucket, ending.key))
+            if any(view.nodes[number] in indirect for number in targets.primaries[partition].tolist()):
+                # A primary behind a broken link may have renewed the key, and a fallback would not know.
+                is_late = True
+                if targets.live_primaries[partition] <= targets.n // 2:
+                    self.wait_for(ending)
+                    return
         stamp, wait = ending.stamp if is_late else None, partial(self.wait_for, ending)
         record = ExpiredRecord(ending.key, ending.field, stamp, ending.announce, wait)
         if self._returned_ns is None:
