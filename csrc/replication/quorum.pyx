@@ -306,7 +306,7 @@ cdef class Tally:
                 found |= FOUND_UPDATED
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
-            elif table.sites.count > 1 and farthest_asked(replies, &table.sites, asked, table.n, self.sets > BASE_SETS) > 0:
+            elif table.sites.count > 1 and farthest_asked(replies, &table.sites, owners, asked, table.n, self.sets > BASE_SETS) > 0:
                 found |= FOUND_FAR
         return found
 
@@ -379,7 +379,7 @@ cdef class Tally:
                     farthest = MOST_SITES
                     if not write and table.sites.count > 1:
                         farthest = farthest_asked(
-                            self.replies + i * self.sets, &table.sites, asked, table.n, self.sets > BASE_SETS
+                            self.replies + i * self.sets, &table.sites, owners, asked, table.n, self.sets > BASE_SETS
                         )
                     for j in range(table.n):
                         if asked[j] == table.me:
@@ -399,7 +399,7 @@ cdef class Tally:
                                 self.add(slots, nodes, TO_HINT, asked[j], owners[j], sets, i)
                         else:
                             is_spare = table.sites.of[asked[j]] > farthest
-                            if asked[j] != owners[j] and table.sites.count == 1:
+                            if asked[j] != owners[j] and not is_spare:
                                 is_spare = 0 < self.replies[i * self.sets].need <= live_primaries(owners, asked, table.n)
                             self.add(
                                 slots, nodes, TO_SPARE if is_spare else TO_READ, asked[j],

@@ -121,11 +121,12 @@ cdef inline bint is_short(
 
 
 cdef inline int farthest_asked(
-    const Replies* replies, const Sites* sites, const uint16_t* asked, Py_ssize_t n, bint by_site
+    const Replies* replies, const Sites* sites, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, bint by_site
 ) noexcept nogil:
     """The farthest site that an operation must ask to reach its quorum."""
     cdef Py_ssize_t j
     cdef int site, live = 0, farthest = -1
+    cdef bint needs_fallbacks = live_primaries(owners, asked, n) < replies[0].need
     if replies[1].need:
         return MOST_SITES
     for site in range(sites.count if by_site else 0):
@@ -133,7 +134,7 @@ cdef inline int farthest_asked(
             farthest = site
     for site in range(sites.count if farthest < 0 else 0):
         for j in range(n):
-            live += asked[j] != NOBODY and sites.of[asked[j]] == site
+            live += asked[j] != NOBODY and sites.of[asked[j]] == site and (needs_fallbacks or asked[j] == owners[j])
         if live >= replies[0].need:
             return site
     return farthest if farthest >= 0 else MOST_SITES

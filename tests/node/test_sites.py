@@ -9,6 +9,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
 from tests.api.resp_node import OK
 from tests.node.cluster import BUCKET, Cluster, cluster, run
+from tests.node.store import record_of
 
 ZONES = ("ams", "ams", "ams", "fra", "fra", "nyc")
 AMS, FAR = ("n1", "n2", "n3"), ("n4", "n5", "n6")
@@ -131,5 +132,23 @@ def test_reads_leave_far_replicas_alone_until_near_ones_are_silent() -> None:
             for key in KEYS:
                 assert (await one.get("n1", key)).value == b"v"
             assert sum(one.node(name).instruments.reads_served.value for name in FAR) > sum(read.values())
+
+    run(story())
+
+
+def test_a_read_prefers_a_remote_primary_to_a_local_fallback() -> None:
+    """Only the quorums of primaries intersect."""
+
+    async def story() -> None:
+        async with cluster(6, zones=ZONES) as nodes:
+            keys = [key for key in KEYS if {*nodes.preference(key)[:3]} == {"n1", "n4", "n6"}]
+            await nodes.isolate("n1", "n6")
+            await nodes.pass_s(1)
+            for key in keys:
+                for name in ("n4", "n6"):
+                    record = record_of(nodes.node(name).store, key)
+                    record.put(b"v")
+                    nodes.node(name).store.commit([record])
+            assert {(await nodes.get("n1", key)).value for key in keys} == {b"v"}
 
     run(story())

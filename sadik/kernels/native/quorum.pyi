@@ -26,7 +26,7 @@ DISK: Final[int]
 SPARE: Final[int]
 """The node gets these reads only if another replica does not answer.
 
-It is in a far site. Or it is a fallback in a cluster of one site, and enough primaries are up.
+It is in a far site. Or it is a fallback, and enough primaries are up.
 """
 
 # The origins of a batch.

@@ -189,7 +189,7 @@ class Tally:
             found |= bit | UPDATED * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
-            elif max(table.site) and _farthest_asked(need, table, table.replicas[partition][1]):
+            elif max(table.site) and _farthest_asked(need, table, *table.replicas[partition]):
                 found |= FAR
         return found
 
@@ -261,7 +261,7 @@ class Tally:
                 _count(count.got, own, 1)
         now = list(zip(owners, asked, strict=True))
         following = list(zip(next_owners, next_asked, strict=True))
-        farthest = SITES_MAX if write else _farthest_asked(count.need, table, asked)
+        farthest = SITES_MAX if write else _farthest_asked(count.need, table, owners, asked)
         for owner, node in now:
             sets = ALL | NEXT * ((owner, node) in following)
             if node == me:
@@ -273,7 +273,7 @@ class Tally:
             is_primary = node == owner
             sets = self._with_site(sets | (sets << 1) * is_primary, table, owner, node)
             what = READ if table.site[node] <= farthest else SPARE
-            if not is_primary and max(table.site, default=0) == 0:
+            if not is_primary and what == READ:
                 live = sum(one == other != _NOBODY for one, other in now)
                 what = SPARE if 0 < count.need[0] <= live else READ
             if write:
@@ -410,14 +410,16 @@ def _need_primaries(need: list[int], following: int, owners: list[int], asked: l
         need[2 * following + 1] = max(need[2 * following + 1], min(need[2 * following], majority))
 
 
-def _farthest_asked(need: list[int], table: Table, asked: list[int]) -> int:
+def _farthest_asked(need: list[int], table: Table, owners: list[int], asked: list[int]) -> int:
     """The farthest site that an operation must ask to reach its quorum."""
     if need[1]:
         return SITES_MAX
     sites = need[_BASE_SETS::2]
     if any(sites):
         return max(site for site, wanted in enumerate(sites) if wanted)
-    live = sorted(table.site[node] for node in asked if node != _NOBODY)
+    primaries = [node for node, owner in zip(asked, owners, strict=True) if node == owner != _NOBODY]
+    counted = primaries if need[0] <= len(primaries) else asked
+    live = sorted(table.site[node] for node in counted if node != _NOBODY)
     return ([0, *live])[need[0]] if need[0] <= len(live) else SITES_MAX
 
 
