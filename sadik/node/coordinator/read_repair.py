@@ -82,9 +82,12 @@ def learn_differences(
         flight.reasons.append((node, "its answer is malformed"))
         return bytes(len(chosen))
     theirs = flight.theirs.setdefault(node, {})
-    floors = memoryview(flight.batch.floors).cast("Q")
+    floors, writers = memoryview(flight.batch.floors).cast("Q"), memoryview(flight.batch.latest).cast("i")
     for place, status, one in found:
         i, readable = chosen[place], status != replica.UNREADABLE
+        if not undecided[place] and writers[i] >= 0 and flight.batch.kinds[writers[i]] == columns.ADD:
+            # The sum is fixed once it has its quorum, because later increments may have been answered since.
+            continue
         try:
             if readable and _is_in_step(one, flight.before(i), store.actor, flight.began, underway):
                 continue

@@ -225,3 +225,22 @@ def test_an_increment_does_not_count_a_later_one_that_has_overtaken_its_read(wor
             assert await asyncio.gather(*calls) == [[3], [4]]
 
     run(story())
+
+
+def test_a_late_response_does_not_change_an_increment_that_waits_in_a_pipeline():
+    async def story():
+        async with serving(3, "plain") as nodes:
+            await nodes.wait_until(nodes.are_all_in)
+            await done(nodes.caller("n1"), [["INCR", b"k"]])
+            await nodes.pass_s(0.1)
+            first, ahead, behind = nodes.preference(b"k")
+            remote = next(key for key in range(99) if nodes.preference(b"%d" % key)[0] == ahead)
+            increment_only_at(nodes, ahead, is_field=False)
+            slow_link(nodes, first, ahead, 0.02)
+            slow_link(nodes, ahead, behind, 0.01)
+            pipeline = asyncio.create_task(done(nodes.caller(first), [["INCR", b"k"], ["INCR", remote]]))
+            await nodes.pass_s(0.01)
+            assert await done(nodes.caller(first), [["INCR", b"k"]]) == [3]
+            assert await pipeline == [2, 1]
+
+    run(story())
