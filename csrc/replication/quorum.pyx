@@ -298,6 +298,8 @@ cdef class Tally:
                     if table.nodes > 1:
                         places[i] = AT_ASKING
                 elif places[i] != AT_OTHER or not table.forwards_updates:
+                    # The handler repeats the whole command, so its later operations must not run either.
+                    mark(&self.held, digests + 16 * i)
                     places[i] = AT_END
                     (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
                     continue

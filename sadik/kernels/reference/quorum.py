@@ -183,6 +183,8 @@ class Tally:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
                 elif place != HERE and not (place == OTHER and table.forwards_updates):
+                    # The handler repeats the whole command, so its later operations must not run either.
+                    self._held.add(mark_of(batch.digest(i)))
                     batch.places[i], batch.status[i] = END, AGAIN
                     continue
             batch.places[i] = place

@@ -8,7 +8,8 @@ from itertools import combinations
 
 import pytest
 
-from tests.commands.nodes import Error, Nodes
+from sadik.node.buckets.properties import BucketProperties
+from tests.commands.nodes import Error, Nodes, serving
 from tests.node.cluster import Cluster, run
 
 
@@ -73,5 +74,25 @@ def test_no_number_comes_twice_in_a_random_connected_network(seed):
         await nodes.heal()
         await nodes.wait_until(nodes.are_all_in)
         await nodes.close()
+
+    run(story())
+
+
+def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quorum():
+    words = "ZINCRBY", "k", 1, "m"
+
+    async def story():
+        async with serving(3, "plain") as nodes:
+            coordinator, other, entry = nodes.preference(b"k")
+            await nodes.caller(entry)("SADIK.BUCKET", "SET", '{"r": 3}')
+            await nodes.caller(entry)(*words)
+            await nodes.isolate(entry, other)
+            await nodes.pass_s(1)
+            callers = [nodes.caller(name) for name in (other, entry)]
+            # This node has not heard of the new R, so it forwards a whole command in the same turn.
+            nodes.node(other).buckets.get(b"0").properties = BucketProperties()
+            replies = await asyncio.gather(*(caller(*words) for caller in callers))
+            assert sorted(map(float, replies)) == [2, 3]
+            assert float(await nodes.caller(coordinator)("ZSCORE", "k", "m")) == 3
 
     run(story())
