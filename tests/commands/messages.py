@@ -110,8 +110,14 @@ class Forwarded:
         self.sent: list[Sent] = []
         self.instead: dict[str, Reply | Exception] = {}
         self.gate: asyncio.Event | None = None
-        coordinator: Any = one.node(name)
-        coordinator.forwarder.forward_calls = partial(self._forward, coordinator.forwarder.forward_calls)
+        # The compiled forwarder takes no attributes, so this object stands in for it.
+        one.server(name)
+        node: Any = one.node(name)
+        self._forwarder, node.forwarder = node.forwarder, self
+        self.forward_calls = partial(self._forward, self._forwarder.forward_calls)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._forwarder, name)
 
     def _forward(
         self,

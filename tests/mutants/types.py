@@ -126,7 +126,11 @@ def any_replica_counts() -> Iterator[None]:
 def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
     """A node adds to a counter again before the other replicas have answered for the first time. The
     replicas merge both increments before they answer, and the first client is told the sum of both."""
-    with replaced(mailbox, "_AHEAD_OF", {}), replaced(read_repair, "_is_in_step", lambda *arguments: False):
+    with (
+        replaced(mailbox, "_AHEAD_OF", {}),
+        replaced(read_repair, "_is_in_step", lambda *arguments: False),
+        replaced(merged_reads, "_without_later_increments", lambda batch, i, merged: merged),
+    ):
         yield
 
 

@@ -9,7 +9,7 @@ async def lose(nodes: Cluster, *names: str) -> None:
     for name in names:
         nodes.crash(name)
     core = nodes.node("n1")
-    await nodes.wait_until(lambda: sum(core.view.up) == 1, "they are missed")
+    await nodes.wait_until(lambda: sum(core.batches.view.up) == 1, "they are missed")
 
 
 def test_a_node_that_could_serve_is_not_starting_any_more() -> None:

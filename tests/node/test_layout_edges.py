@@ -93,8 +93,8 @@ def test_who_joins_starts_with_more_members_than_a_disk_keeps(monkeypatch: pytes
     add_crowd(table)
     opened = FullNode.open.__func__  # type: ignore[attr-defined]
 
-    def told(cls: type[FullNode], config: NodeConfig, **how: Any) -> FullNode:
-        node: FullNode = opened(cls, config, kept={MEMBERS: table.export()}, **how)
+    def told(cls: type[FullNode], config: NodeConfig, environment: Any, joined: Any) -> FullNode:
+        node: FullNode = opened(cls, config, environment, (joined[0], {MEMBERS: table.export()}))
         return node
 
     monkeypatch.setattr(FullNode, "open", classmethod(told))

@@ -17,7 +17,7 @@ def serve(one: Cluster) -> dict[str, Registry]:
     registries = {name: Registry() for name in one.lives}
     for name, registry in registries.items():
         registry.histogram("sadik_wait_seconds", "Waits.", [1.0]).child.observe(0.5)
-        whole_node.serve(one.node(name).administration, one.node(name), registry)
+        whole_node.serve(one.node(name).administration, one.node(name).about, registry)
     return registries
 
 

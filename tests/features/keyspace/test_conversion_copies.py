@@ -44,7 +44,7 @@ def test_a_node_that_starts_during_a_copy_costs_no_key():
         converting = await begin_slowly(nodes, "n2", together=True)
         nodes.cut("n4", "n2")
         await nodes.open("n4")
-        await nodes.wait_until(lambda: "n4" in driver.present_members(), "the driver hears of n4")
+        await nodes.wait_until(lambda: "n4" in driver.members.present(), "the driver hears of n4")
         await nodes.pass_s(1.5)
         await nodes.heal()
         shown = await converting

@@ -17,7 +17,7 @@ def test_a_hint_without_an_owner_does_not_cost_the_others_theirs(monkeypatch) ->
             name = digest.address_name(b"0", b"k")
             batch = columns.Batch.of_sets([(digest.digest(name), name, one.holds("n1", b"k"))])
             bad, good = (packets.encode_sets(batch, bytes(4), 2, owner) for owner in (b"", b"n3"))
-            peers = one.node("n1")._peers
+            peers = one.node("n1").peers
             sent = []
             monkeypatch.setattr(peers, "send", lambda *message: sent.append(message) or True)
             hinted = peers._delivery.handlers[Kind.HINTED]
