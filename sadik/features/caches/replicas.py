@@ -42,6 +42,7 @@ from sadik.features.caches.tombstones import EvictionTombstones
 from sadik.features.caches.uses import other_replicas
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId, node_of
+from sadik.kernels import versions
 from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.barrier import Probe
@@ -244,11 +245,15 @@ class EvictionProtocol(Feature):
                 self._core, self._replication_of(bucket.name), bucket, order.nominated
             )
         )
+        forgets = self.are_all_replicas_up and not self.has_failed
+        if not forgets:
+            # Replacing a tombstone that must stay frees nothing, and the sender would nominate it again.
+            stored = self._core.store.sets([item[0] for item in items])
+            items = [item for at, item in enumerate(items) if not versions.is_dead(stored[at] or b"")]
         if not items:
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
         # Several replicas may have nominated a key.
         items = [item for item in items if item[0] not in self.tombstones.leaving]
-        forgets = self.are_all_replicas_up and not self.has_failed
         await self.bury(bucket, items, forgets=forgets, is_conditional=True)
 
     def _on_answer(

@@ -93,9 +93,10 @@ def are_updates_anywhere(properties: BucketProperties) -> bool:
     """Return True if each replica of a key may coordinate its updates.
 
     A bucket whose writes wait only for the near site needs this. Its reads would otherwise miss updates that
-    another site has coordinated.
+    another site has coordinated. A ``volatile`` policy overrides ``updates=anywhere``, because a key's
+    coordinator orders its eviction and a PERSIST.
     """
-    return properties.updates == "anywhere" or properties.w == "local"
+    return properties.w == "local" or (properties.updates == "anywhere" and not keeps_some_keys(properties))
 
 
 def check_properties(properties: BucketProperties) -> None:

@@ -27,18 +27,20 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection import Mask, Numbers, mask_of
 from sadik.node.quorums.sizes import QuorumSizes
 
-Mode = Literal["one", "anywhere"]
+Mode = Literal["one", "anywhere", "spread"]
 
 _TABLES_MAX: Final = 128
 """Limits the cached tables, because a policy may give a new ranking every millisecond."""
 
 
 def mode_of(bucket: Bucket) -> Mode | None:
-    """The way in which a bucket chooses its coordinators; None if each key's primaries decide."""
+    """The way in which a bucket chooses its coordinators; None if no property asks for a special one."""
     if bucket.is_exact:
         return None
     if are_updates_anywhere(bucket.properties):
         return "anywhere"
+    if bucket.properties.updates == "anywhere":
+        return "spread"
     return "one" if bucket.properties.updates == "one" else None
 
 

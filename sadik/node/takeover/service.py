@@ -261,7 +261,9 @@ class Takeover:
     def _digest_of(self, name: bytes) -> int:
         if name not in self._modes:
             return 0
-        facts = msgspec.msgpack.encode((name, self._modes[name], self._stamps[name]))
+        # Version 0.4.0 must get the same digest, and knows only these two modes. The stamp tells the rest.
+        mode = "one" if self._modes[name] == "one" else "anywhere"
+        facts = msgspec.msgpack.encode((name, mode, self._stamps[name]))
         return int.from_bytes(digest.digest(facts)[:7], "big")
 
     # The next view.

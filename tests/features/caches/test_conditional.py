@@ -44,6 +44,13 @@ async def write(cache: Cache, *commands: str) -> None:
     await cache.one.pass_s(0.01)
 
 
+async def set_properties(cache: Cache, **properties) -> None:
+    node = cache.one.node("n1")
+    changed = msgspec.structs.replace(node.buckets.properties(BUCKET), **properties)
+    await node.bucket_changes.set_properties(BUCKET, changed)
+    await cache.one.pass_s(0.1)
+
+
 async def miss(cache: Cache, names: list[str], *commands: str) -> None:
     """Run commands that leave no trace on some replicas."""
     roll_backs = [cache.one.snapshot(name) for name in names]
@@ -74,6 +81,21 @@ def test_only_the_coordinator_evicts_and_only_a_key_with_a_ttl(creation, nodes):
     run(story())
 
 
+def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
+    """After a success the sender nominates again at once, so it would rewrite the tombstone in a loop."""
+
+    async def story():
+        async with volatile() as cache:
+            first = replicas_of(cache)[0]
+            await write(cache, "SET k v", "DEL k")
+            tombstone = cache.one.holds(first, b"k")
+            cache.one.node(first).evictor._replicas.has_failed = True
+            assert not await nominate(cache, first)
+            assert cache.one.holds(first, b"k") == tombstone
+
+    run(story())
+
+
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("stale", [0, 2])
 def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
@@ -93,10 +115,7 @@ def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
     async def story():
         async with volatile() as cache:
             one, (first, second, third) = cache.one, replicas_of(cache)
-            coordinator = one.node(first)
-            await coordinator.bucket_changes.set_properties(
-                BUCKET, msgspec.structs.replace(coordinator.buckets.properties(BUCKET), w=w)
-            )
+            await set_properties(cache, w=w)
             await write(cache, "HSET k f v", "EXPIRE k 100")
             await miss(cache, [first, second], "PERSIST k")
             one.network.path(third, first).draw_s = lambda: 0.005
@@ -108,12 +127,14 @@ def test_a_low_write_quorum_makes_the_coordinator_read_all_live_replicas(w):
     run(story())
 
 
+@pytest.mark.parametrize("updates", ["spread", "anywhere"])
 @pytest.mark.parametrize("lag_ms", [-3, -1, 0, 1, 3])
 @pytest.mark.parametrize("creation", CREATIONS)
-def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms):
+def test_a_concurrent_persist_either_fails_or_keeps_the_key(creation, lag_ms, updates):
     async def story():
         async with volatile() as cache:
             first, second, _ = replicas_of(cache)
+            await set_properties(cache, updates=updates)
             await write(cache, creation, "EXPIRE k 100")
             cache.one.delay = lambda: 0.001
 
