@@ -1,4 +1,4 @@
-"""The campaign finds the bugs at the end of collections by itself."""
+"""The campaign finds known bugs by itself."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from sadik.sim.laws.drawing import draw_trial
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Law
-from tests.mutants import endings
+from tests.mutants import endings, lone_decisions
 
 SEEDS = range(1, 301)
 
@@ -20,6 +20,11 @@ SEEDS = range(1, 301)
         (endings.an_outdated_expiry_removes_elements, Law.KEPT, "sessions", "rolling_restart"),
         (endings.an_expiry_ends_only_older_stamps, Law.ENDS, "limiters", ""),
         (endings.a_hidden_element_waits_for_its_key, Law.GONE, "carts", ""),
+        (lone_decisions.any_replica_evicts_volatile_keys, Law.KEPT, "drafts", ""),
+        (lone_decisions.a_flush_needs_no_quorum, Law.GONE, "flushes", "isolate"),
+        (lone_decisions.a_takeover_raises_no_fence, Law.KEPT, "journals", ""),
+        (lone_decisions.a_node_behind_a_broken_link_counts_as_down, Law.ORDER, "counters", "break_links"),
+        (lone_decisions.a_paused_node_runs_old_input, Law.GONE, "orders", "pause"),
     ],
 )
 def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):

@@ -1,0 +1,57 @@
+"""Bugs of version 0.4.0 in which one node acts on its own outdated knowledge. Each context undoes one fix."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from sadik.features.caches.evictor import Evictor
+from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.node.coordinator.routing import Topology
+from sadik.node.coordinator.waking import Waking
+from sadik.node.data.fence import FencedBackdating
+from sadik.node.takeover import service
+from tests.mutants.mutant import replaced
+
+
+@contextmanager
+def any_replica_evicts_volatile_keys() -> Iterator[None]:
+    """A replica evicts a key by the TTL of its own copy, and not at the key's coordinator."""
+
+    def evict(self, cache, choice):
+        replicas, items = self._replicas, self._tombstones.make(cache.bucket, choice)
+        self._spawn(replicas.bury(cache.bucket, items, forgets=replicas.are_all_replicas_up))
+
+    with replaced(Evictor, "_nominate", evict):
+        yield
+
+
+@contextmanager
+def a_flush_needs_no_quorum() -> Iterator[None]:
+    """An isolated node acknowledges FLUSHDB."""
+    with replaced(BucketFlusher, "check_quorum", lambda self, name: None):
+        yield
+
+
+@contextmanager
+def a_takeover_raises_no_fence() -> Iterator[None]:
+    """The failed update of an earlier coordinator may outrank the acknowledged ones of the next."""
+    with replaced(FencedBackdating, "_move", lambda self, fence, changes: None):
+        yield
+
+
+@contextmanager
+def a_node_behind_a_broken_link_counts_as_down() -> Iterator[None]:
+    """A node coordinates updates with fallbacks, although its peers reach the primaries."""
+    with replaced(service, "topology_of", lambda *reports: Topology()):
+        yield
+
+
+@contextmanager
+def a_paused_node_runs_old_input() -> Iterator[None]:
+    """A node that resumes runs the commands of clients that have retried elsewhere."""
+    with (
+        replaced(Waking, "is_timeout", lambda self, waited_ns: False),
+        replaced(Waking, "probe", lambda self: None),
+    ):
+        yield
