@@ -93,6 +93,9 @@ class FullNode(Node):
             collect_exact=self._collect_exact,
         )
 
+    def _serve_writes(self) -> None:
+        """Leave forwarded writes to the command executor, because they may have conditions."""
+
     def _add_users(self) -> None:
         self.users = UserRegistry(self.engine)
         self.members.share(self.users)
@@ -108,7 +111,7 @@ class FullNode(Node):
         self.add_workers(Preloader(self.store, local.cache, self.collection_reader))
 
     def _add_transactions(self) -> None:
-        self.forwarder = CommandForwarder(self.batches, self.peers, self.waking)
+        self.forwarder = CommandForwarder(self.batches, self.peers)
         self.barrier.track(lambda: self.forwarder.under_way)
         self.one_coordinator = OneCoordinator(self.members, self.buckets, self.clock.monotonic_ns)
         self._quorum_replication = QuorumReplication(

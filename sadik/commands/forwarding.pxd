@@ -26,6 +26,7 @@ cdef class Forwarding:
     cdef object _add_command, _enqueue, _flush, _resume, _message_bytes_max
     cdef bint _is_stopped
     cdef object _services
+    cdef readonly object service
 
     @cython.locals(job=Job, messages=dict, is_shared=bint)
     cpdef send(self, node, list runs)

@@ -50,7 +50,7 @@ from sadik.env.awaiting import result_of, settle
 from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
-from sadik.features.transactions.calls import CallsOfClient, WriteRequest
+from sadik.features.transactions.calls import CallService, CallsOfClient, WriteRequest
 from sadik.features.transactions.interface import REPLICA, THIS_NODE
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import TICK_MS
@@ -122,9 +122,15 @@ class Forwarding:
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
         self._loop = asyncio.get_running_loop()
         self._is_stopped = False
-        services.forwarder.run_calls, services.forwarder.return_calls = self._run_calls, self._return_calls
-        services.forwarder.run_command = self._run_command
-        services.forwarder.run_write = self._run_write
+        self.service = CallService(
+            services.batches,
+            services.peers,
+            services.waking,
+            run_command=self._run_command,
+            run_calls=self._run_calls,
+            return_calls=self._return_calls,
+            run_write=self._run_write,
+        )
 
     def stop(self) -> None:
         """Drop the replies to the messages under way, because their clients are gone."""

@@ -378,7 +378,7 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
-        self.coordinator.serve_writes()
+        self._serve_writes()
 
     def _check_disk(self) -> None:
         """Take up the stored layout, and record whether the disk may lack acknowledged writes."""
@@ -416,6 +416,9 @@ class Node:
     def _make_collector(self, delivery: RecordDelivery) -> Collector:
         """Build the garbage collector. Storage, membership and the request path exist by now."""
         return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_exact)
+
+    def _serve_writes(self) -> None:
+        self.coordinator.serve_writes()
 
     def _collect_exact(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self.batches.protocol.collect(entries, now_ms)

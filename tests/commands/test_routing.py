@@ -135,7 +135,7 @@ def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -
 
     async def story(scene: Scene) -> None:
         one, client, forwarded, _, far, third = scene
-        run_command = one.node("n1").forwarder.run_command
+        run_command = one.call_service("n1").run_command
         assert await run_command(b"3", 2, [b"append", far, b"value"]) == b":5\r\n"
         assert await run_command(b"3", 3, [b"GETDEL", third]) == b"_\r\n"
         assert await run_command(b"3", 2, [b"MSET", far, b"1", third, b"2"]) == OK

@@ -121,13 +121,9 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
         async with serving(3, "plain") as nodes:
             first, second, third = nodes.preference(b"k")
             await write_everywhere(nodes, ["SET", "k", "old"])
-            early, later, coordinator = (
-                nodes.caller(second),
-                nodes.caller(first),
-                nodes.node(first),
-            )
+            early, later = nodes.caller(second), nodes.caller(first)
             assert await later("PING")
-            run_calls, arrive = coordinator.forwarder.run_calls, nodes.loop.create_future()
+            run_calls, arrive = nodes.call_service(first).run_calls, nodes.loop.create_future()
 
             async def late(clients: object, sent: object) -> bytes:
                 await arrive
@@ -135,7 +131,7 @@ def test_fingerprints_do_not_count_for_a_command_that_began_later() -> None:
                 await later.send(["GETEX", "k", "PERSIST"])
                 return await result_of(partial(run_calls, clients, sent))
 
-            coordinator.forwarder.run_calls = lambda clients, sent, answer: answer_by(
+            nodes.call_service(first).run_calls = lambda clients, sent, answer: answer_by(
                 late(clients, sent), answer
             )
             await early.send(["PERSIST", "k"])

@@ -28,6 +28,7 @@ from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, Sto
 from sadik.errors import CorruptRecord, SadikError
 from sadik.features.access.quotas import Quotas
 from sadik.features.collections.remote_copies import RemoteCopies, Unloaded, Unread
+from sadik.features.transactions.calls import CallService
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -697,6 +698,10 @@ class Cluster:
     def plain(self, name: str) -> SiblingValues:
         """Reads and writes values with their contexts at a node, as HTTP does."""
         return self.server(name).values
+
+    def call_service(self, name: str) -> CallService:
+        """The part of a node that runs forwarded commands."""
+        return self.server(name).executor.forwarding.service
 
     def server(self, name: str) -> RespServer:
         """The server of a node; from now on all nodes that run serve commands."""

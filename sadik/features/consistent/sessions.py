@@ -22,16 +22,11 @@ _KIND: Final = Kind.EXACT.value
 
 
 class ReplicaSession:
-    """The messages between this node and another one that have the same request id.
-
-    Attributes:
-        handler: Gets each message. The last one is ``End``, unless this side ends the session.
-    """
+    """The messages between this node and another one that have the same request id."""
 
     def __init__(self, sessions: ReplicaSessions, node: NodeId, number: int) -> None:
         self.node = node
         self.number = number
-        self.handler: Handler = lambda message: None
         self._sessions = sessions
 
     def send(self, message: Message | bytes) -> bool:
@@ -40,8 +35,8 @@ class ReplicaSession:
         return self._sessions.peers.send(self.node, _KIND, self.number, (payload,))
 
     def listen(self, handler: Handler) -> ReplicaSession:
-        self.handler = handler
-        self._sessions.open[self.node, self.number] = self
+        """Give each message to a handler. The last one is ``End``, unless this side ends the session."""
+        self._sessions.open[self.node, self.number] = handler
         return self
 
     def forget(self) -> None:
@@ -68,7 +63,7 @@ class ReplicaSessions:
 
     def __init__(self, peers: Peers, on_new: Callable[[ReplicaSession, Message], None]) -> None:
         self.peers = peers
-        self.open: dict[tuple[NodeId, int], ReplicaSession] = {}
+        self.open: dict[tuple[NodeId, int], Handler] = {}
         self.unsent: list[tuple[ReplicaSession, End]] = []
         self._on_new = on_new
         peers.on_batch(Kind.EXACT, self._on_messages)
@@ -82,24 +77,23 @@ class ReplicaSessions:
 
     def _on_messages(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
-            session = self.open.get((node, frame.request))
+            handler = self.open.get((node, frame.request))
             try:
                 message = DECODER.decode(frame.payload)
-                if session is not None:
+                if handler is not None:
                     if isinstance(message, End):
-                        session.forget()
-                    session.handler(message)
+                        del self.open[node, frame.request]
+                    handler(message)
                 elif not isinstance(message, End):
                     self._on_new(ReplicaSession(self, node, frame.request), message)
             except (SadikError, *DECODE_ERRORS) as error:
                 log.debug("a session with node %s about an exact bucket ends: %s", node, error)
                 ReplicaSession(self, node, frame.request).end(str(error))
-                if session is not None:
-                    session.handler(End(str(error)))
+                if handler is not None:
+                    handler(End(str(error)))
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
         self.unsent = [(session, end) for session, end in self.unsent if session.node != node]
-        for session in [session for session in self.open.values() if session.node == node]:
-            if (node, session.number) in self.open:
-                session.forget()
-                session.handler(End(f"the link broke: {reason}"))
+        for key in [key for key in self.open if key[0] == node]:
+            if (handler := self.open.pop(key, None)) is not None:
+                handler(End(f"the link broke: {reason}"))

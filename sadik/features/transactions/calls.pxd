@@ -18,10 +18,16 @@ cdef class CommandForwarder:
     cdef Batches _batches
     cdef readonly Peers _peers
     cdef readonly set under_way
-    cdef public object run_command, run_calls, return_calls, run_write
-    cdef object _clock, _number, _waiting, _waking
+    cdef object _clock, _number, _waiting
 
     cdef _send(self, _CallsMessage message)
     cdef _begin(self, _CallsMessage message)
     cpdef _attempt(self, _CallsMessage message, int64_t deadline_ns)
     cpdef _on_answer(self, _CallsMessage message, deadline_ns, outcome)
+
+
+@cython.final
+cdef class CallService:
+    cdef Batches _batches
+    cdef public object run_command, run_calls, return_calls, run_write
+    cdef object _clock, _waking

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import Annotated, Final, NoReturn, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -21,7 +21,7 @@ from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
 from sadik.comms.peers import Answer, Peers
 from sadik.env.awaiting import result_of
 from sadik.env.clock import monotonic_ns
-from sadik.errors import Misrouted, Unavailable
+from sadik.errors import Misrouted
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
 from sadik.features.transactions.conditions import Condition
 from sadik.ids import NodeId
@@ -134,33 +134,19 @@ class _CallsMessage:
         self.timeout_ms, self.done, self.number = min(timeout_ms, TIMEOUT_MS_MAX), done, number
 
 
-def _no_server(*arguments: object) -> NoReturn:
-    raise Unavailable("this node does not serve commands yet; nothing was done")
-
-
 class CommandForwarder:
-    """Forwards commands to other nodes, and runs those that they forward.
+    """Forwards commands to other nodes.
 
     Attributes:
-        run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE. The executor sets them.
-        return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
         under_way: The numbers of the messages that have no answer yet.
     """
 
-    def __init__(self, batches: Batches, peers: Peers, waking: Waking) -> None:
-        self._waking = waking
+    def __init__(self, batches: Batches, peers: Peers) -> None:
         self._batches, self._clock = batches, batches.health.clock
-        self.run_command: RunCommand = _no_server
-        self.run_calls: RunCalls = _no_server
-        self.return_calls: RunCalls = _no_server
-        self.run_write: RunWrite = _no_server
         self._peers = peers
         self.under_way: set[int] = set()
         self._number = count().__next__
         self._waiting: deque[_CallsMessage] = deque()
-        peers.serve(Kind.CALL, self._serve_call)
-        peers.serve_later(Kind.CALLS, self._serve_calls)
-        peers.serve(Kind.WRITE, self._serve_write)
 
     async def forward_command(
         self,
@@ -250,6 +236,33 @@ class CommandForwarder:
         if self._waiting:
             self._begin(self._waiting.popleft())
         message.done(outcome)
+
+
+class CallService:
+    """Decodes the commands that other nodes forward, and has them run.
+
+    Args:
+        run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE.
+        return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
+    """
+
+    def __init__(
+        self,
+        batches: Batches,
+        peers: Peers,
+        waking: Waking,
+        *,
+        run_command: RunCommand,
+        run_calls: RunCalls,
+        return_calls: RunCalls,
+        run_write: RunWrite,
+    ) -> None:
+        self._batches, self._clock, self._waking = batches, batches.health.clock, waking
+        self.run_command, self.run_write = run_command, run_write
+        self.run_calls, self.return_calls = run_calls, return_calls
+        peers.serve(Kind.CALL, self._serve_call)
+        peers.serve_later(Kind.CALLS, self._serve_calls)
+        peers.serve(Kind.WRITE, self._serve_write)
 
     def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
         request = decoded(payload, CallRequest)

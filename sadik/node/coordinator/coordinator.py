@@ -191,9 +191,8 @@ class Coordinator:
         return context
 
     def serve_writes(self) -> None:
-        """Coordinate the writes that other nodes forward, unless a feature already does."""
-        if not self._peers.serves(Kind.WRITE):
-            self._peers.serve(Kind.WRITE, self._on_write)
+        """Coordinate the writes that other nodes forward."""
+        self._peers.serve(Kind.WRITE, self._on_write)
 
     async def _on_write(self, sender: NodeId, payload: bytes) -> bytes:
         write = decoded(payload, Write)

@@ -23,7 +23,7 @@ class Readiness:
         return self._batches.health.reason
 
     def ready(self) -> bool:
-        """Whether this node serves clients as well as any other node.
+        """Return True if this node serves clients as well as any other node.
 
         The default quorums must be reachable for every key. A degraded node is not ready while a healthy one
         is up.
@@ -46,6 +46,6 @@ class Readiness:
         )
 
     def was_ready(self) -> bool:
-        """Whether the default quorums were ever reachable. After that, a missed quorum is an error."""
+        """Return True once the default quorums have been reachable. Later, a missed quorum is an error."""
         self._was_ready = self._was_ready or self._has_quorums()
         return self._was_ready

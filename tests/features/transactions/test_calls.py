@@ -27,7 +27,7 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
             assert await one.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
             await one.wait_until(lambda: all(one.node(name).capabilities.takes_calls for name in one.names))
             order = one.preference(b"k")
-            one.node(order[0]).forwarder.run_calls = fail
+            one.call_service(order[0]).run_calls = fail
             assert await one.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
             assert len(calls) == 1
 
@@ -40,7 +40,7 @@ def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
         async with cluster(3) as one:
             (key,), client = one.keys_of(["n2"]), one.connect("n1")
             await one.wait_until(lambda: one.node("n1").capabilities.takes_calls)
-            one.node("n2").forwarder.run_calls = lambda clients, sent, answer: answer(payload)
+            one.call_service("n2").run_calls = lambda clients, sent, answer: answer(payload)
             reply = await client.call(b"EXPIRE", key, b"5")
             assert reply.startswith(b"-UNAVAILABLE ")
             assert reply.endswith(b"may have been applied\r\n")
@@ -58,7 +58,7 @@ def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
     async def story() -> None:
         nonlocal end_s
         async with cluster(2) as one:
-            one.node("n2").forwarder.run_command = refuse
+            one.call_service("n2").run_command = refuse
             end_s = asyncio.get_running_loop().time() + 0.12
             with pytest.raises(Misrouted):
                 await one.node("n1").forwarder.forward_command("n2", b"0", 2, [b"GET", b"k"], 120)
@@ -71,7 +71,7 @@ def test_messages_beyond_the_limit_wait_for_their_turn() -> None:
     async def story() -> None:
         async with cluster(2) as one:
             answers, replies = [], []
-            one.node("n2").forwarder.run_calls = lambda clients, sent, answer: answers.append(answer)
+            one.call_service("n2").run_calls = lambda clients, sent, answer: answers.append(answer)
             for _ in range(1500):
                 one.node("n1").forwarder.forward_calls("n2", [], 5000, (), replies.append)
             for count in (512, 512, 476):

@@ -359,7 +359,7 @@ def test_whole_collections_are_read_where_they_are() -> None:
                 raise Unavailable("the node stops")
 
             for name in one.preference(KEY)[:3]:
-                one.node(name).forwarder.run_calls = fail
+                one.call_service(name).run_calls = fail
             assert await client.call(b"SCARD", KEY) == b":3000\r\n"
             assert len(looks) == 1
 

@@ -224,16 +224,14 @@ def test_a_node_that_does_not_name_its_patterns_counts_them() -> None:
     async def story() -> None:
         async with cluster(3) as one:
             await listening(one)
-            server = one.lives["n3"].server
-            assert server is not None
-            run_command = server.node.forwarder.run_command
+            run_command = one.call_service("n3").run_command
 
             async def earlier(bucket: bytes, protocol: int, arguments: list[bytes], *rest: object) -> bytes:
                 if arguments[:2] == [b"PUBSUB", b"PATTERNS"]:
                     return b"-ERR unknown subcommand 'PATTERNS'. Try PUBSUB HELP.\r\n"
                 return await run_command(bucket, protocol, arguments, *rest)
 
-            server.node.forwarder.run_command = earlier
+            one.call_service("n3").run_command = earlier
             one.node("n1").members.has_level = lambda level, told_only=False: False
             await one.pass_s(0.1)
             for name, pattern in (("n2", b"a"), ("n2", b"b"), ("n3", b"c"), ("n3", b"d"), ("n3", b"e")):

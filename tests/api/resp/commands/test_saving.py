@@ -50,7 +50,7 @@ def test_a_node_that_dies_meanwhile_is_named() -> None:
     async def story() -> None:
         async with cluster(3, engine="log") as one:
             client, _ = one.connect("n1"), one.connect("n3")
-            one.node("n3").forwarder.run_calls = lambda *_: one.loop.call_soon(one.crash, "n3")
+            one.call_service("n3").run_calls = lambda *_: one.loop.call_soon(one.crash, "n3")
             assert (await client.call(b"SAVE")).startswith(b"-ERR node n3 has not confirmed its sync")
 
     run(story())
