@@ -41,8 +41,8 @@ class Leftovers:
         self._unwritten: set[bytes] = set()
         # The name of each command, and the replies of its parts. Those that a handler gives are NOT_RUN.
         self._commands: list[tuple[bytes, list[Reply]]] = []
-        # The numbers of the parts whose increment is done.
-        self._counted: set[int] = set()
+        # The numbers of the parts whose write is stored already, so that their handlers cannot refuse it.
+        self._written: set[int] = set()
         end = first + len(batch.status[first:stop].rstrip(UNDONE))
         for start, behind, words in resp.commands_of(batch, first, stop):
             if start >= end:
@@ -53,7 +53,7 @@ class Leftovers:
     def answers(self, replies: Sequence[Reply]) -> list[tuple[str, Reply]]:
         """The name and the reply of each command, given the replies to ``parts``."""
         given = (
-            doubted(reply) if number in self._counted and _is_unanswered(reply) else reply
+            doubted(reply) if number in self._written and _is_unanswered(reply) else reply
             for number, reply in enumerate(replies)
         )
         answers: list[tuple[str, Reply]] = []
@@ -113,8 +113,11 @@ class Leftovers:
         if not failed:
             return None
         reply = refusal_of_parts(map(refusal, failed), whole=True)
-        done = [i for i in operations if batch.status[i] == columns.OK]
-        return doubted(reply) if any(batch.kinds[i] & columns.WRITES for i in done) else reply
+        return doubted(reply) if self._has_written(operations) else reply
+
+    def _has_written(self, operations: range) -> bool:
+        batch = self._batch
+        return any(batch.kinds[i] & columns.WRITES and batch.status[i] == columns.OK for i in operations)
 
     def _reply(self, step: range, *, is_lookup: bool) -> Reply:
         batch = self._batch
@@ -130,7 +133,8 @@ class Leftovers:
         if any(batch.kinds[i] == columns.ADD and batch.status[i] == columns.OK for i in operations):
             # The increment is done, and only its sum is missing.
             words[-1] = b"0"
-            self._counted.add(len(self.parts))
+        if self._has_written(operations):
+            self._written.add(len(self.parts))
         self.parts.append([*words, *(word for _, _, more in others for word in more[2:])])
 
 

@@ -10,8 +10,8 @@ No write that counts runs twice. A write may turn out to have no effect:
 - An increment has gone to a counter that others know has ended, or to a value that is no number.
 - An element is older than a delete of its key that only others knew.
 
-Such a write gets the status AGAIN, and so do the later operations on its address. No write that counts is
-among them, because a key with two kinds of writes on one address is read first (``updates.py``).
+The command of such a write gets the status AGAIN, and so do the later ones on its address. No write that
+counts is among them, because a key with two kinds of writes on one address is read first (``updates.py``).
 """
 
 from __future__ import annotations
@@ -66,8 +66,10 @@ def show_merged(flight: Flight, runs: Iterable[int], now_ms: int) -> None:
             if address in undone or (read.kind and batch.digest(key_at) in undone) or not read.answer():
                 batch.status[i] = columns.AGAIN
                 if read.write >= 0 and not read.is_counted():
-                    batch.status[read.write] = columns.AGAIN
                     undone.add(address)
+                    # A delete keeps its status, because its tombstone hides some values even so.
+                    if batch.kinds[read.write] != columns.DELETE:
+                        batch.status[read.write] = columns.AGAIN
 
 
 class _Read:

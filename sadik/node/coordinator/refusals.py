@@ -27,6 +27,7 @@ from sadik.members.view import NOBODY, Targets, View
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
+from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.health import NodeHealth, is_refusal
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
@@ -235,6 +236,13 @@ def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: 
     refused = [i for i in refused if not any(i in span for span in exact)]
     if not refused:
         return
+    # If only W was reachable, a repeated read would see the write that it belongs to.
+    written = {
+        batch.digest(i)[:KEY_DIGEST_BYTES]
+        for i in asked
+        if batch.kinds[i] & columns.WRITES and batch.status[i] == columns.OK
+    }
+    refused = [i for i in refused if batch.digest(i)[:KEY_DIGEST_BYTES] not in written]
     view, avoided = routes.view, routes.avoided | {node}
     for span in batch.spans:
         bucket = span.bucket

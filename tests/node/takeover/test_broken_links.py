@@ -96,3 +96,32 @@ def test_an_update_is_applied_once_if_the_clients_node_reaches_only_a_write_quor
             assert float(await nodes.caller(coordinator)("ZSCORE", "k", "m")) == 3
 
     run(story())
+
+
+@pytest.mark.parametrize(
+    ("write", "read", "changed"),
+    [
+        ("DEL k", "EXISTS k", 0),
+        ("INCR k", "GET k", "2"),
+        ("HDEL k f", "HEXISTS k f", 0),
+        ("HSET k g v", "HEXISTS k g", 1),
+        ("SADD k b", "SISMEMBER k b", 1),
+    ],
+)
+def test_a_command_whose_read_is_refused_says_whether_it_has_written(write, read, changed):
+    creation = {"H": "HSET k f v", "S": "SADD k a"}.get(write[0], "SET k 1")
+
+    async def story():
+        async with serving(4, "plain") as nodes:
+            *primaries, entry = nodes.preference(b"k")
+            await nodes.caller(entry)("SADIK.BUCKET", "SET", '{"r": 3, "pr": 3}')
+            await nodes.caller(entry)(*creation.split())
+            await nodes.kill(primaries[2])
+            # This node has not heard of the read quorum, so only the coordinator refuses the read.
+            nodes.node(entry).buckets.get(b"0").properties = BucketProperties(slots=True)
+            reply = await nodes.caller(entry)(*write.split())
+            await nodes.rest()
+            is_applied = await nodes.caller(entry)(*read.split()) == changed
+            assert reply.text.endswith("may have been applied" if is_applied else "nothing was done")
+
+    run(story())
