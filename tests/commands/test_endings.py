@@ -118,3 +118,26 @@ def test_a_replica_that_has_missed_a_delete_announces_no_expiry() -> None:
             assert await heard(listener, 5) == []
 
     run(story())
+
+
+def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> None:
+    """The other replicas still have the renewal when it asks them, or have already removed it."""
+
+    async def story() -> None:
+        async with serving(3, "plain") as nodes:
+            listener, caller = await subscriber(nodes, "Ex"), nodes.caller("n1")
+            route = nodes.node("n2").routing.route
+            keys = [key for key in range(120) if route(b"0", b"%d" % key) is None]
+            await caller.pipeline([["SET", key, 1, "PX", 500] for key in keys])
+            await nodes.pass_s(0.01)
+            listen = nodes.deafen("n2")
+            await caller.pipeline([["SET", key, 1, "PX", 510 + 8 * key] for key in keys])
+            await nodes.pass_s(0.01)
+            collector = nodes.node("n2").collector
+            collector.expire = collector.step = lambda: False
+            await nodes.pass_s(2.2)
+            del collector.expire, collector.step
+            assert Counter(await heard(listener, 35)) == {f"expired {key}": 1 for key in keys}
+            listen()
+
+    run(story())

@@ -33,6 +33,7 @@ from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import digest_in_bucket
+from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.hooks import Feature
 
 log = logging.getLogger("sadik.coordinator")
@@ -46,6 +47,8 @@ _WAIT_ROUND_TRIPS: Final = 2
 """The coordinator asks a read quorum, and then reports."""
 _LONG_WAIT_MS: Final = 30_000
 """The wait without such a change. The coordinator is then busy, or has never had the key."""
+_KEPT_MS: Final = GRACE_MS // 2
+"""Every replica keeps an expired record for this long, even if its clock is ahead."""
 _EVENTS_MAX: Final = 65_536
 """The most events that wait, and the least that a node remembers."""
 _REPORTED_AGAIN_MAX: Final = 8192
@@ -189,24 +192,30 @@ class Endings(Feature):
         view = self._batches.view
         return 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
 
-    def check(self, ending: Ending, *, is_late: bool = False) -> None:
+    def check(self, ending: Ending) -> None:
         """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
         if indirect := self._batches.routes.indirect:
             view, bucket = self._batches.view, ending.bucket
             targets = view.targets(bucket.properties.n, bucket.name)
             partition = view.partition_of(digest_in_bucket(bucket, ending.key))
-            if any(view.nodes[number] in indirect for number in targets.primaries[partition].tolist()):
+            primaries = [view.nodes[number] for number in targets.primaries[partition].tolist()]
+            if targets.live_primaries[partition] <= targets.n // 2 and not indirect.isdisjoint(primaries):
                 # A primary behind a broken link may have renewed the key, and a fallback would not know.
-                is_late = True
-                if targets.live_primaries[partition] <= targets.n // 2:
-                    self.wait_for(ending)
-                    return
-        stamp, wait = ending.stamp if is_late else None, partial(self.wait_for, ending)
-        record = ExpiredRecord(ending.key, ending.field, stamp, ending.announce, wait)
+                self.wait_for(ending)
+                return
+        announce = partial(self._announce, ending, self._clock.wall_ms() - _KEPT_MS)
+        wait = partial(self.wait_for, ending)
+        record = ExpiredRecord(ending.key, ending.field, ending.stamp, announce, wait)
         if self._returned_ns is None:
             self._checks.add(ending.bucket, record)
         else:
             self._deferred.append((ending.bucket, record))
+
+    def _announce(self, ending: Ending, removed_ms: int) -> None:
+        """Announce a confirmed ending. It also stands for missed renewals that the replicas have removed."""
+        ending.announce()
+        if ending.field is None:
+            self.claim((ending.id[0], removed_ms))
 
     def wait_for(self, ending: Ending) -> None:
         """Announce an ending later, unless another node does."""
@@ -244,4 +253,4 @@ class Endings(Feature):
                 break
             self._waiting_long.popleft()
             if is_open and self._capabilities.keeps_message_order:
-                self.check(ending, is_late=True)
+                self.check(ending)

@@ -29,13 +29,13 @@ class ExpiredRecord(NamedTuple):
     """A key, or a field of a hash, that has expired in this node's replica.
 
     Attributes:
-        stamp: If given, a newer write of the record means that it has not lasted until this expiry.
+        stamp: A newer write of the record means that it has not lasted until this expiry.
         on_failure: Called if no quorum has answered.
     """
 
     key: bytes
     field: bytes | None
-    stamp: int | None
+    stamp: int
     announce: Callable[[], None]
     on_failure: Callable[[], None]
 
@@ -95,7 +95,6 @@ def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
         record = transaction.key(expired.key)
         if expired.field is not None:
             record = transaction.element(record, typed.HASH, expired.field)
-        is_rewritten = expired.stamp is not None and versions.stamp_max(record.stored) > expired.stamp
-        return not (is_rewritten or has_value(record.view))
+        return versions.stamp_max(record.stored) <= expired.stamp and not has_value(record.view)
     except (Unread, SadikError):
         return None
