@@ -11,7 +11,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -69,6 +68,8 @@ _STEP_NS: Final = 5_000_000
 _STEP_PAGES: Final = 16
 _REST_S: Final = 0.001
 _FLUSH_RETRY_S: Final = 1.0
+_REFUSED_S: Final = 0.1
+"""A key that its coordinator has refused to evict is not nominated again for this long."""
 _TASKS_MAX: Final = 64
 
 
@@ -331,10 +332,12 @@ class Evictor(BackgroundWorker):
 
         async def ask(node: NodeId, keys: dict[bytes, bytes], size: int) -> None:
             try:
-                # After a refusal, the next write or the next second brings another attempt.
-                with suppress(SadikError):
-                    await self._replicas.nominate(node, bucket, tuple(keys.values()))
-                    self._wake.set()
+                await self._replicas.nominate(node, bucket, tuple(keys.values()))
+                self._wake.set()
+            except SadikError:
+                # Other keys may go meanwhile. The next write or the next second brings another attempt.
+                cache.nominated_bytes, size = cache.nominated_bytes - size, 0
+                await asyncio.sleep(_REFUSED_S)
             finally:
                 cache.nominated.difference_update(keys)
                 cache.nominated_bytes -= size

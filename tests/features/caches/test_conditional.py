@@ -96,6 +96,26 @@ def test_a_coordinator_that_cannot_purge_refuses_to_evict_a_tombstone():
     run(story())
 
 
+def test_a_refused_key_is_not_nominated_again_at_once():
+    async def story():
+        async with volatile(1) as cache:
+            nominated = []
+
+            async def refuse(node, bucket, keys):
+                nominated.extend(keys)
+                raise Unavailable("too few primaries")
+
+            cache.one.node("n1").evictor._replicas.nominate = refuse
+            await write(cache, "CONFIG SET maxmemory 1000000")
+            await write(cache, *(f"SET user{number} v" for number in range(1500)))
+            await write(cache, *(f"SET {key} v EX 999" for key in "abcdefgh"))
+            await write(cache, "CONFIG SET maxmemory 1")
+            await cache.one.pass_s(1.05)
+            assert 0 < max(map(nominated.count, nominated)) <= 12
+
+    run(story())
+
+
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("stale", [0, 2])
 def test_a_replica_that_has_missed_a_persist_evicts_nothing(creation, stale):
