@@ -2,7 +2,8 @@
 
 That node has values whose tombstones it will never get. So the others *exclude* it: they record its name, and
 tell it before anything else when it returns. It then drops its copy of these caches, and is refilled like a
-node with a new disk. Only one node is excluded at a time, so each acknowledged write stays on some replica.
+node with a new disk. Only one node is excluded at a time, and the others first run anti-entropy. So each
+acknowledged write keeps two copies.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ class Exclusions:
         self.latest = _NOBODY
         self._peers = core.peers
         self._core, self._engine = core, core.store.engine
+        # The view of the latest check, and the last round of anti-entropy that began before it.
+        self._checked_view, self._earlier_round = -1, 0
         if stored := dict(self._engine.system_items()).get(_RECORD):
             with reading("the exclusion of a node from caches"):
                 self.latest = msgspec.msgpack.decode(stored, type=Exclusion)
@@ -54,12 +57,19 @@ class Exclusions:
         return has_two and not keeps_some_keys(bucket.properties) and self._core.members.has_level(LEVEL)
 
     def check(self, exclusion: Exclusion) -> None:
-        """Raise ``Unavailable`` unless this node misses just that node, and has all of its own data."""
+        """Raise ``Unavailable`` unless this node misses just that node, and is in sync with the others."""
         core = self._core
         if self.absent() != exclusion.node or not core.exchange.is_complete:
             raise Unavailable(f"node {core.id} cannot do without node {exclusion.node}")
         if any(node_of(owner) != exclusion.node for owner in core.hints.waiting):
             raise Unavailable(f"node {core.id} has hints to deliver")
+        exchange, number = core.exchange, core.batches.view.number
+        if number != self._checked_view:
+            self._checked_view, self._earlier_round = number, exchange.rounds_begun
+        if exchange.last_with_live <= self._earlier_round:
+            if not exchange.statistics().running:
+                exchange.repair(None)
+            raise Unavailable(f"node {core.id} is comparing its data with the other nodes")
 
     def record(self, exclusion: Exclusion) -> int:
         """Store an exclusion; returns the engine's ticket. Raises ``StorageError``."""

@@ -85,6 +85,7 @@ class Exchanges(BackgroundWorker):
         whole_rounds: Rounds that have compared everything with every other node.
         rounds_begun: The number of the last round that has begun.
         last_complete: The number of the last round that has left out no key and no node of this node's part.
+        last_with_live: The number of the last round that has compared everything with every node that is up.
         merges_moving: Rounds also merge the keys that clients are writing to.
         end_doubt: Gives up the regions that the engine cannot read.
         refill: Makes the copier of pages for one exchange (``rebalancing/refills.py``), if there may be one.
@@ -134,7 +135,7 @@ class Exchanges(BackgroundWorker):
         self._total = ExchangeProgress()
         self._errors: list[str] = []
         self._rounds = self._exchanges = self._failures = self.whole_rounds = 0
-        self.rounds_begun = self.last_complete = self._rounds_when_empty = 0
+        self.rounds_begun = self.last_complete = self.last_with_live = self._rounds_when_empty = 0
         self._is_empty = self.merges_moving = False
         self.on_empty: Listeners[[bool]] = Listeners()
         self.refill, self.end_doubt = refill, end_doubt
@@ -258,7 +259,7 @@ class Exchanges(BackgroundWorker):
         self._resumed_ns = self._clock.monotonic_ns()
         self._requested_ns = self._resumed_ns if requested and partition is None else None
         everybody |= requested
-        losses, gaps = self._hints.losses, self._gaps
+        losses, gaps, failures = self._hints.losses, self._gaps, self._failures
         view = self._view
         self.rounds_begun += 1
         has_all = partition is None and view is not None and all(view.up)
@@ -278,6 +279,8 @@ class Exchanges(BackgroundWorker):
                 self.whole_rounds += 1
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
+            if requested and partition is None and failures == self._failures and not self._round.unbuilt:
+                self.last_with_live = self.rounds_begun
             if has_all and view is self._view and not self._has_left_out_keys():
                 self.last_complete = self.rounds_begun
         finally:

@@ -24,6 +24,9 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
                 await one.node("n2").evictor._replicas._endpoint.call("n1", EvictRequest(exclusion))
             await one.isolate("n3")
             await one.set("n1", b"k", b"v")
+            with pytest.raises(Unavailable, match="is comparing"):
+                exclusions.check(exclusion)
+            await one.pass_s(1)
             exclusions.check(exclusion)
             node.hints.add_sets(
                 "n2", [(one.digest(b"k"), digest.address_name(BUCKET, b"k"), one.holds("n1", b"k"))]
@@ -34,6 +37,25 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             with pytest.raises(Unavailable, match="cannot do without"):
                 exclusions.check(exclusion)
             assert one.node("n3").evictor.exclusions.absent() == ""
+
+    run(story())
+
+
+def test_a_write_of_the_excluded_node_reaches_both_other_replicas_first():
+    """The node drops its copy and its hints, so a read quorum with it would miss a write with one copy."""
+
+    async def story():
+        async with cache_on(3) as cache:
+            one = cache.one
+            roll_back = one.snapshot("n2")
+            await one.set("n3", b"k", b"v", w=3)
+            roll_back()
+            await one.isolate("n3")
+            replicas = one.node("n1").evictor._replicas
+            while not replicas.exclusions.latest.node:
+                await replicas.settle()
+                await one.pass_s(0.3)
+            assert one.holds("n2", b"k") == one.holds("n1", b"k")
 
     run(story())
 

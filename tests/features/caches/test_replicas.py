@@ -100,6 +100,9 @@ def test_a_node_is_excluded_only_if_all_others_miss_it(is_away):
         async with by_hand() as (cache, replicas):
             one = cache.one
             await one.isolate("n3", *(() if is_away else ("n1",)))
+            # The first attempt only starts anti-entropy.
+            await replicas.settle()
+            await one.pass_s(0.1)
             await bury(cache)
             await one.pass_s(0.01)
             await replicas.settle()
