@@ -307,3 +307,16 @@ def test_an_eviction_that_is_cut_off_loses_to_a_persist_at_the_next_coordinator(
             assert one.differences() == []
 
     run(story())
+
+
+def test_an_eviction_that_all_other_replicas_refuse_is_revoked():
+    async def story():
+        async with volatile() as cache:
+            first, *others = replicas_of(cache)
+            await write(cache, "HSET k f v", "EXPIRE k 100")
+            for name in others:
+                cache.one.node(name).evictor._tombstones.store = lambda bucket, items: []
+            await nominate(cache, first)
+            assert await cache.read_everywhere("HLEN k") == {ONE}
+
+    run(story())

@@ -8,7 +8,7 @@ import pytest
 
 from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.conversions.messages import Action, Check, Fetch, Records, Step
-from sadik.kernels import packets
+from sadik.kernels import packets, versions
 from sadik.node.buckets.facts import ConversionPhase
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE
@@ -147,3 +147,13 @@ async def test_a_record_from_the_future_cannot_become_eventually_consistent(sour
         is_refused = (source, target) == (EXACT, PLAIN)
         with pytest.raises(InvalidRequest, match="wrong clock") if is_refused else nullcontext():
             await first.ask(records_of(second))
+
+
+@in_virtual_time
+async def test_a_staged_copy_raises_the_stored_bound_of_timestamps():
+    """A flush after a restart must be above the copied records."""
+    async with converting() as replicas:
+        await steps(replicas, "STAGE")
+        replicas[0].write([b"k"])
+        await replicas[0].ask(Action.CATCH_UP)
+        assert replicas[1].store.bound.stamp > versions.stamp_max(replicas[0].entry(b"k").value)
