@@ -389,7 +389,8 @@ class Link:
     def _update_rest(self, now_ns: int) -> None:
         """Wake a bulk link on traffic, and let it rest once a heartbeat has followed the last traffic."""
         used = self.stream.delivered + self.writer.messages
-        if used != self._used:
+        # A long message may take longer than the time-out, and its sender needs heartbeats meanwhile.
+        if used != self._used or self.stream.held_bytes:
             self._used = used
             self.wake(now_ns)
             self._used_ns = now_ns

@@ -20,6 +20,8 @@ from sadik.sim.trace import EventLog
 WINDOW_BYTES: Final = 128 * 1024
 """The TCP window: only undelivered bytes beyond it count as the transport's write buffer."""
 _HIGH_WATER_BYTES: Final = 64 * 1024
+_PIECE_S: Final = 0.1
+"""A write that takes longer on its path arrives in pieces, so the receiver sees progress."""
 _RETRANSMIT_S: Final = 0.2
 """Mean time until lost packets are sent again, once the path is open."""
 
@@ -175,6 +177,10 @@ class SimulatedStream:
 
     def _send(self, data: bytes) -> None:
         if self.is_gone:
+            return
+        if len(data) > (most := self._path.weather.bytes_per_s * _PIECE_S) + 1:
+            for first in range(0, len(data), int(most) + 1):
+                self._send(data[first : first + int(most) + 1])
             return
         arrival_s = self._path.arrival_s(self._loop.now_s, len(data))
         if arrival_s < self._last_arrival_s:
