@@ -9,7 +9,7 @@ import json
 from typing import Any, Final, NamedTuple
 
 from sadik.api import disk
-from sadik.api.overview import troubles
+from sadik.api.overview import sites, troubles
 from sadik.config import SETTINGS
 
 
@@ -143,6 +143,14 @@ ALERTS: Final = (
         "5m",
         "{{ $labels.owner }} has been down for so long that its hints will soon expire",
         "Restart or replace the node",
+    ),
+    Alert(
+        "SadikSiteLags",
+        "warning",
+        f"sadik_site_lag_seconds > {sites.LAG_MS // 1000}",
+        "5m",
+        f"Replication from {_NODE} to site {{{{ $labels.site }}}} is lagging",
+        "Check that site's nodes and the bandwidth of the link. sadik doctor shows the backlog",
     ),
     Alert(
         "SadikHintsFull",

@@ -1,8 +1,8 @@
 # Routes the operations of a batch to nodes, and counts their replies. The contract is sadik/kernels/native/quorum.pyi.
 #
 # Each operation counts its replies for several replica sets: all asked nodes, and the primaries among them. A moving
-# partition adds these two sets for its next replicas. A quorum of sites adds sets for each site. An operation is
-# decided when each set has its quorum, or when one set can no longer reach it.
+# partition adds these two sets for its next replicas. A local quorum adds its voters, and `each` adds every site. An
+# operation is decided when each set has its quorum, or when one set can no longer reach it.
 #
 # Above 600 lines because routing, asking and counting all work on the same counts of one class.
 
@@ -14,8 +14,8 @@ from libc.string cimport memcpy, memset
 
 from buffers cimport PyBuffer_Release, acquire, require
 from replica_sets cimport (
-    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, Replies, Sites,
-    farthest_asked, has, has_pair, is_short, live_primaries, need_primaries, own_copy, set_needs,
+    IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, LOCAL_SET, SITE_SETS,
+    Local, Replies, Sites, farthest_asked, has, has_pair, is_voter, live_primaries, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
     AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_STAND_IN, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
@@ -63,7 +63,7 @@ cdef class Table:
     def __cinit__(
         self, int n, int me, int nodes, int partition_bits, primaries, reachable, coordinators,
         int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None, bint forwards_updates=True,
-        bint checks_updaters=False,
+        bint checks_updaters=False, local=None, next_local=None,
     ):
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
@@ -82,6 +82,10 @@ cdef class Table:
             self.check(self.next_primaries, self.next_reachable, next_n)
         if updaters is not None:
             self.updaters = self.take(updaters, 1, "updaters")
+        if local is not None:
+            self.local = self.take_local(local, "local")
+        if next_local is not None:
+            self.next_local = self.take_local(next_local, "next_local")
         self.take_sites(sites)
 
     def __dealloc__(self):
@@ -91,7 +95,26 @@ cdef class Table:
         PyMem_Free(self.next_primaries)
         PyMem_Free(self.next_reachable)
         PyMem_Free(self.updaters)
+        PyMem_Free(self.local)
+        PyMem_Free(self.next_local)
         PyMem_Free(self.sites.of)
+
+    cdef Local* take_local(self, source, str name) except NULL:
+        cdef Py_buffer view
+        cdef Py_ssize_t i
+        cdef Local* copied
+        acquire(source, &view, self.partitions * sizeof(Local), name)
+        copied = <Local*>PyMem_Malloc(self.partitions * sizeof(Local))
+        if copied != NULL:
+            memcpy(copied, view.buf, self.partitions * sizeof(Local))
+        PyBuffer_Release(&view)
+        if copied == NULL:
+            raise MemoryError
+        for i in range(self.partitions):
+            if copied[i].need > N_MAX:
+                PyMem_Free(copied)
+                raise ValueError("a local quorum must be 0 to 16")
+        return copied
 
     cdef int take_sites(self, source) except -1:
         cdef Py_buffer view
@@ -228,8 +251,9 @@ cdef class Tally:
         cdef const uint16_t* next_owners
         cdef const uint16_t* next_asked
         cdef Replies* replies
-        cdef int coordinator, bit, found = 0
-        cdef bint write, own, short, updates
+        cdef const Local* local
+        cdef int coordinator, bit, farthest = 0, found = 0
+        cdef bint write, own, short, updates, is_strict
         self.batch.check()
         if not 0 <= first <= stop <= self.count:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
@@ -243,7 +267,7 @@ cdef class Tally:
         self.knows_enough = source == FROM_ASKED
         self.tables.append((first, stop, table))
         if min(r, w, next_w) < 0:
-            self.count_sets(BASE_SETS + 2 * table.sites.count)
+            self.count_sets(SITE_SETS + 2 * table.sites.count * (min(r, w, next_w) == OF_EACH_SITE))
         elif table.next_n:
             self.count_sets(BASE_SETS)
         for i in range(first, stop):
@@ -264,18 +288,22 @@ cdef class Tally:
             asked = table.reachable + partition * table.n
             coordinator = self.coordinator_of(i, table, partition)
             short = coordinator == NOBODY
+            is_strict = updates or table.sites.count > 1
             if not short:
-                set_needs(replies, 0, &table.sites, owners, table.n, coordinator, w if write else r, pw if write else pr)
-                if updates:
+                local = table.local + partition if table.local != NULL else NULL
+                set_needs(replies, 0, &table.sites, local, owners, table.n, w if write else r, pw if write else pr)
+                if is_strict:
                     need_primaries(replies, 0, owners, asked, table.n)
-                short = is_short(replies, 0, &table.sites, owners, asked, table.n, self.sets > BASE_SETS)
+                farthest = farthest_asked(replies, self.sets, 0, &table.sites, local, owners, asked, table.n)
+                short = farthest == MOST_SITES
             if write and table.next_n and coordinator != NOBODY:
                 next_owners = table.next_primaries + partition * table.next_n
                 next_asked = table.next_reachable + partition * table.next_n
-                set_needs(replies, 1, &table.sites, next_owners, table.next_n, coordinator, next_w, next_pw)
-                if updates:
+                local = table.next_local + partition if table.next_local != NULL else NULL
+                set_needs(replies, 1, &table.sites, local, next_owners, table.next_n, next_w, next_pw)
+                if is_strict:
                     need_primaries(replies, 1, next_owners, next_asked, table.next_n)
-                short |= is_short(replies, 1, &table.sites, next_owners, next_asked, table.next_n, self.sets > BASE_SETS)
+                short |= farthest_asked(replies, self.sets, 1, &table.sites, local, next_owners, next_asked, table.next_n) == MOST_SITES
             bit = 0
             if short:
                 places[i], bit = AT_END, FOUND_SHORT
@@ -308,7 +336,7 @@ cdef class Tally:
                 found |= FOUND_UPDATED
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
-            elif table.sites.count > 1 and farthest_asked(replies, &table.sites, owners, asked, table.n, self.sets > BASE_SETS) > 0:
+            elif farthest > 0:
                 found |= FOUND_FAR
         return found
 
@@ -372,7 +400,7 @@ cdef class Tally:
                         if next_n and has(next_asked, next_n, table.me):
                             # A fallback writes hints, even if it is a primary among the next replicas.
                             sets |= IN_NEXT | (IN_NEXT_PRIMARIES if own and has(next_owners, next_n, table.me) else 0)
-                        sets = self.with_site(sets, table, own_copy(&table.sites, owners, asked, table.n, table.me), table.me)
+                        sets = self.with_site(sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me), table.me)
                         if write and pending:
                             self.add(slots, nodes, TO_DISK, nodes, -1, sets, i)
                         else:
@@ -381,7 +409,8 @@ cdef class Tally:
                     farthest = MOST_SITES
                     if not write and table.sites.count > 1:
                         farthest = farthest_asked(
-                            self.replies + i * self.sets, &table.sites, owners, asked, table.n, self.sets > BASE_SETS
+                            self.replies + i * self.sets, self.sets, 0, &table.sites,
+                            table.local + partition if table.local != NULL else NULL, owners, asked, table.n,
                         )
                     for j in range(table.n):
                         if asked[j] == table.me:
@@ -393,7 +422,7 @@ cdef class Tally:
                             continue
                         # Both bits of a replica set are next to each other.
                         sets |= IN_ALL
-                        sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, owners[j], asked[j])
+                        sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j], asked[j])
                         if write:
                             if asked[j] == owners[j]:
                                 self.add(slots, nodes, TO_WRITE, asked[j], -1, sets, i)
@@ -416,10 +445,10 @@ cdef class Tally:
                             if not has_pair(owners, asked, table.n, next_owners[j], NOBODY):
                                 self.add(slots, nodes, IS_MISSING, next_owners[j], -1, 0, i)
                         elif next_asked[j] == next_owners[j]:
-                            sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, next_owners[j], next_asked[j])
+                            sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j])
                             self.add(slots, nodes, TO_WRITE, next_asked[j], -1, sets, i)
                         else:
-                            sets = self.with_site(IN_NEXT, table, next_owners[j], next_asked[j])
+                            sets = self.with_site(IN_NEXT, table, partition, next_owners[j], next_asked[j])
                             self.add(slots, nodes, TO_HINT, next_asked[j], next_owners[j], sets, i)
         finally:
             PyMem_Free(slots)
@@ -437,12 +466,21 @@ cdef class Tally:
             run += 1
         return found
 
-    cdef inline uint64_t with_site(self, uint64_t sets, Table table, int owner, int node) noexcept:
-        """Add the site's replica set to `sets`, if the answering node and the owner are in the same site."""
+    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node) noexcept:
+        """Add the replica sets of `local` and `each` in which a node's reply for an owner counts."""
+        cdef Py_ssize_t at = partition * table.n, next_at = partition * table.next_n
         cdef int site = table.sites.of[node]
-        if self.sets <= BASE_SETS or site != table.sites.of[owner]:
+        if self.sets <= BASE_SETS:
             return sets
-        site = BASE_SETS + 2 * site
+        if sets & IN_ALL and table.local != NULL:
+            sets |= is_voter(table.local + partition, table.primaries + at, table.reachable + at, table.n, owner, node) << LOCAL_SET
+        if sets & IN_NEXT and table.next_local != NULL:
+            sets |= is_voter(
+                table.next_local + partition, table.next_primaries + next_at, table.next_reachable + next_at, table.next_n, owner, node
+            ) << (LOCAL_SET + 1)
+        if SITE_SETS + 2 * site >= self.sets or site != table.sites.of[owner]:
+            return sets
+        site = SITE_SETS + 2 * site
         return sets | <uint64_t>(sets & IN_ALL != 0) << site | <uint64_t>(sets & IN_NEXT != 0) << (site + 1)
 
     cdef int add(

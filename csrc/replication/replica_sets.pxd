@@ -7,10 +7,12 @@ cdef enum:
     IN_PRIMARIES = 2
     IN_NEXT = 4
     IN_NEXT_PRIMARIES = 8
-    BASE_SETS = 4      # Two more follow for each site: its current replicas, and its next ones.
+    BASE_SETS = 4
+    LOCAL_SET = 4       # The voters of a local quorum, and then the next ones.
+    SITE_SETS = 6       # Two sets follow for each site: its current replicas, and its next ones.
     MOST_SITES = 28     # With more sites the bits of the replica sets would not fit into a word.
 
-    # Quorums in the place of a number: a majority of the copies in the coordinator's site, or in each.
+    # Quorums in the place of a number: the table's local quorum, or a majority of the copies in each site.
     OF_SITE = -1
     OF_EACH_SITE = -2
 
@@ -21,6 +23,11 @@ cdef struct Replies:    # the counts of one replica set; `hope` counts the repli
     int8_t need
     int8_t got
     int8_t hope
+
+
+cdef struct Local:      # the local quorum of one partition
+    uint16_t voters     # a bit for each place whose reply counts
+    uint16_t need
 
 
 cdef struct Sites:
@@ -63,23 +70,34 @@ cdef inline int own_copy(
     return found
 
 
+cdef inline bint is_voter(
+    const Local* local, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, int owner, int node
+) noexcept nogil:
+    """Whether a node's reply for an owner counts in a local quorum."""
+    cdef Py_ssize_t j
+    for j in range(n):
+        if owners[j] == owner and asked[j] == node:
+            return local.voters >> j & 1
+    return False
+
+
 cdef inline void set_needs(
-    Replies* replies, int next, const Sites* sites, const uint16_t* owners, Py_ssize_t n, int coordinator, int need, int primaries
+    Replies* replies, int next, const Sites* sites, const Local* local, const uint16_t* owners, Py_ssize_t n, int need, int primaries
 ) noexcept nogil:
     """Record the quorum that an operation needs from its current replicas (`next` 0) or its next ones (1)."""
     cdef Py_ssize_t j
     cdef int site, copies
+    if need == OF_SITE and local == NULL:
+        need = <int>(n // 2 + 1)
     replies[2 * next].need = <int8_t>max(need, 0)
     replies[2 * next + 1].need = <int8_t>primaries
-    for site in range(sites.count if need < 0 else 0):
+    if need == OF_SITE:
+        replies[LOCAL_SET + next].need = <int8_t>local.need
+    for site in range(sites.count if need == OF_EACH_SITE else 0):
         copies = 0
         for j in range(n):
             copies += owners[j] != NOBODY and sites.of[owners[j]] == site
-        if copies and (need == OF_EACH_SITE or site == sites.of[coordinator]):
-            replies[BASE_SETS + 2 * site + next].need = <int8_t>(copies // 2 + 1)
-        elif site == sites.of[coordinator]:
-            # This node is a fallback for replicas in other sites.
-            replies[2 * next].need = 1
+        replies[SITE_SETS + 2 * site + next].need = <int8_t>(copies // 2 + (copies > 0))
 
 
 cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py_ssize_t n) noexcept nogil:
@@ -99,42 +117,30 @@ cdef inline void need_primaries(
         replies[2 * next + 1].need = <int8_t>max(replies[2 * next + 1].need, min(replies[2 * next].need, majority))
 
 
-cdef inline bint is_short(
-    const Replies* replies, int next, const Sites* sites, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n,
-    bint by_site,
-) noexcept nogil:
-    """Whether a replica set cannot give the replies needed now."""
-    cdef Py_ssize_t j
-    cdef int site, live = 0, primaries = 0
-    for j in range(n):
-        live += asked[j] != NOBODY
-        primaries += asked[j] != NOBODY and asked[j] == owners[j]
-    if live < replies[2 * next].need or primaries < replies[2 * next + 1].need:
-        return True
-    for site in range(sites.count if by_site else 0):
-        live = 0
-        for j in range(n):
-            live += asked[j] != NOBODY and sites.of[asked[j]] == site and sites.of[owners[j]] == site
-        if live < replies[BASE_SETS + 2 * site + next].need:
-            return True
-    return False
-
-
 cdef inline int farthest_asked(
-    const Replies* replies, const Sites* sites, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, bint by_site
+    const Replies* replies, Py_ssize_t sets, int next, const Sites* sites, const Local* local, const uint16_t* owners,
+    const uint16_t* asked, Py_ssize_t n,
 ) noexcept nogil:
-    """The farthest site that an operation must ask to reach its quorum."""
+    """The farthest site that an operation must ask to reach its quorum; MOST_SITES if it cannot reach it now.
+
+    `sets` is the number of replica sets that are counted.
+    """
     cdef Py_ssize_t j
-    cdef int site, live = 0, farthest = -1
-    cdef bint needs_fallbacks = live_primaries(owners, asked, n) < replies[0].need
-    if replies[1].need:
-        return MOST_SITES
-    for site in range(sites.count if by_site else 0):
-        if replies[BASE_SETS + 2 * site].need:
-            farthest = site
-    for site in range(sites.count if farthest < 0 else 0):
+    cdef int site, there, farthest = -1, live = 0, primaries = 0, voters = 0
+    cdef int need = replies[2 * next].need, need_voters = replies[LOCAL_SET + next].need if sets > LOCAL_SET else 0
+    cdef bint needs_fallbacks = live_primaries(owners, asked, n) < need
+    for site in range(sites.count):
+        there = 0
         for j in range(n):
-            live += asked[j] != NOBODY and sites.of[asked[j]] == site and (needs_fallbacks or asked[j] == owners[j])
-        if live >= replies[0].need:
-            return site
+            if asked[j] != NOBODY and sites.of[asked[j]] == site:
+                live += needs_fallbacks or asked[j] == owners[j]
+                primaries += asked[j] == owners[j]
+                voters += (local.voters >> j & 1) if need_voters else 0
+                there += sites.of[owners[j]] == site
+        if sets > SITE_SETS and replies[SITE_SETS + 2 * site + next].need:
+            if there < replies[SITE_SETS + 2 * site + next].need:
+                return MOST_SITES
+            farthest = -1
+        if farthest < 0 and live >= need and primaries >= replies[2 * next + 1].need and voters >= need_voters:
+            farthest = site
     return farthest if farthest >= 0 else MOST_SITES

@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "{{ $labels.owner }} has been down for so long that its hints will soon expire"
           description: "Restart or replace the node"
+      - alert: SadikSiteLags
+        expr: "sadik_site_lag_seconds > 30"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication from {{ $labels.instance }} to site {{ $labels.site }} is lagging"
+          description: "Check that site's nodes and the bandwidth of the link. sadik doctor shows the backlog"
       - alert: SadikHintsFull
         expr: "sadik_hints_bytes > 0.8 * sadik_hints_bytes_max"
         for: 5m

@@ -13,6 +13,7 @@ from sadik.api.full_node import FullNode
 from sadik.api.metric_tables import Labelled, MetricTable, by_label, export_table
 from sadik.comms.messages import BULK, DATA
 from sadik.features.consistent.report import summarize_roles
+from sadik.features.operations.backlog import backlogs
 from sadik.ids import node_of, stamp_ms
 from sadik.members.distances import round_trips
 from sadik.metrics.registry import Registry
@@ -50,6 +51,7 @@ def export_cluster(registry: Registry, node: FullNode) -> None:
 def _links(node: FullNode) -> MetricTable:
     labels = ("peer", "lane")
     times_ns = round_trips(node.transport.statistics(), node.members.view.layout.zones)
+    owed = backlogs(node.batches, node.hints, node.clock.wall_ms()).items()
     port = node.transport.port_statistics()
     links = {(link.node, _LANES[link.lane]): link for link in node.transport.statistics()[:LINKS_MAX]}
 
@@ -85,6 +87,14 @@ def _links(node: FullNode) -> MetricTable:
         "sadik_site_round_trip_seconds": (
             by_label("site", {site: time_ns / 1e9 for site, time_ns in sorted(times_ns.items())}),
             "Median round trip to the nodes of a site.",
+        ),
+        "sadik_site_backlog_writes": (
+            by_label("site", {site: one.writes for site, one in owed}),
+            "Writes in flight to another site and hints for it, counted once per replica there.",
+        ),
+        "sadik_site_lag_seconds": (
+            by_label("site", {site: one.lag_ms / 1000 for site, one in owed}),
+            "Age of the oldest of these writes. A hint may be younger, never older.",
         ),
         "sadik_port_connections_total": (
             by_label("fate", {fate: getattr(port, fate) for fate in _FATES}),

@@ -183,6 +183,7 @@ class FullNode(Node):
             sync,
             peers,
             self.hints,
+            self.exchange,
             self.meter,
             timeout_ms,
             before_reply=lambda name: self.conversions.yield_to_driver(name),

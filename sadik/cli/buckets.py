@@ -20,7 +20,7 @@ _SIBLINGS_MAX: Final = 64
 _COUNT: Final = Setting("count", "", 1, _COPIES_MAX)
 _TIME: Final = Setting("milliseconds", "", 1, 1 << 48)
 _DEFAULT: Final = "default"
-_CONVERTING: Final = frozenset({"tags", "slots", "together", "partition", "consistent"})
+_CONVERTING: Final = frozenset({"tags", "slots", "together", "partition", "consistent", "home"})
 CONVERSION_S: Final = 86_400.0
 
 
@@ -62,6 +62,12 @@ _PROPERTIES: Final = (
         type=_PRIMARIES,
         metavar="N",
         help="Minimum number of primary replicas in a write quorum.",
+    ),
+    click.Option(
+        ["--home"],
+        metavar="SITE",
+        callback=lambda context, parameter, value: 0 if value in (_DEFAULT, NO_LIMIT) else value,
+        help=f"Run all commands at this site, which gives them one order. '{NO_LIMIT}' removes the home.",
     ),
     click.Option(
         ["--lww/--no-lww"],

@@ -329,11 +329,11 @@ def _set_ordinary(
     if own == BucketProperties() != ordinary:
         verb = "keeps" if wanted.consistent else "gets"
         document = properties_document(ordinary)
-        # A cluster that lacks the resolver must still get the other properties.
-        resolver = document.pop("resolver", None)
+        # A cluster that lacks the resolver or the home site must still get the other properties.
+        optional = {one: document.pop(one) for one in ("resolver", "home") if one in document}
         _change(session, name, document, f"{verb} the default properties")
-        if resolver:
-            _change(session, name, {"resolver": resolver}, "stays without its resolver")
+        for one, value in optional.items():
+            _change(session, name, {one: value}, f"stays without its {one}")
     elif ordinary not in (own, BucketProperties()):
         session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
 

@@ -27,7 +27,7 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """The version in every frame header. Nodes of different versions refuse each other, and log it."""
 
-LEVEL: Final = 9
+LEVEL: Final = 10
 """The feature level of this version, which gossip spreads.
 
 Nodes of one protocol version work together at any levels. A feature is used only once all members have its
@@ -44,6 +44,7 @@ level (``Membership.check_level``).
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
     9   views in heartbeats; numbers of published messages; reports of announced expiries;
         generations of buckets; one owner for the exact partitions of a replica set
+    10  the property home
 """
 
 DATA: Final = 0

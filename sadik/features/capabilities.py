@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sadik.comms.messages import LEVEL
 from sadik.env.clock import Clock
 from sadik.members.membership import Membership
 from sadik.members.view import View
@@ -43,8 +42,8 @@ class Capabilities(Feature):
     def takes_dumps(self) -> bool:
         return self._members.has_level(levels.PAUSES)
 
-    def has_newest_level(self) -> bool:
-        return self._members.has_level(LEVEL)
+    def takes_entries(self) -> bool:
+        return self._members.has_level(levels.ENTRIES)
 
     def takes_groups(self) -> bool:
         """Return True if streams may get state records before they have a group.

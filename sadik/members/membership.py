@@ -714,7 +714,8 @@ class Membership:
             # Other nodes may be steps ahead by now, so a node that returns must not enter the old view.
             heard &= {node for node, is_up in zip(self.view.nodes, self.view.up, strict=True) if is_up}
         up = tuple(name == self.me or name in heard for name in layout.everybody)
-        nearest = nearest_first(self.facts.zone, self._transport.statistics, layout, self.view.site_names)
+        zone = layout.zones.get(self.me, self.facts.zone)
+        nearest = nearest_first(zone, self._transport.statistics, layout, self.view.site_names)
         if layout is self.view.layout and up == self.view.up and nearest == self.view.site_names:
             return
         if layout is not self.view.layout:

@@ -219,7 +219,7 @@ class Node:
             lambda: batches.routes, self.buckets, lambda bucket, key: batches.protocol.leader(bucket, key)
         )
         self.contexts = Contexts(batches, store, key, lambda: members.proofs.forgotten.stamp)
-        self.readiness = Readiness(batches)
+        self.readiness = Readiness(batches, self.buckets)
         self.waking = Waking(config.peers, batches, peers)
         self._forwards = ForwardService(batches, peers, self.waking, self.instruments)
         self.replica = ReplicaService(

@@ -281,6 +281,7 @@ class SimCluster:
             lambda: len(self.up()) == len(self.nodes) and self.is_linked(), "the nodes meet", 60
         )
         first = self.nodes[names[0]]
+        await self.wait_until(lambda: first.node.members.present() >= {*names}, "all are members", 60)
         if len(names) > 1:
             await self.act(first, lambda node: _join_all(node, names[1 : self.shape.nodes]))
         await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "all have the layout", 60)

@@ -27,6 +27,8 @@ class View(NamedTuple):
     coordinators: list[int]
     following: View | None = None
     sites: tuple[int, ...] = ()
+    local: tuple[int, ...] = ()
+    """The voters and the need of each partition's local quorum, and then those of the next replicas."""
 
     def table(self, twin: Any, me: int) -> Any:
         rows = ([*chain(*self.primaries)], [*chain(*self.reachable)], self.coordinators)
@@ -34,6 +36,8 @@ class View(NamedTuple):
         if (then := self.following) is not None:
             parts += [then.n, _uint16([*chain(*then.primaries)]), _uint16([*chain(*then.reachable)])]
         sites = {"sites": bytes(self.sites)} if self.sites else {}
+        if self.local:
+            sites |= {"local": _uint16([*self.local[:8]]), "next_local": _uint16([*self.local[-8:]])}
         return twin.Table(self.n, me, NODES, PARTITION_BITS, *parts, **sites)
 
     def pairs(self, partition: int) -> list[tuple[int, int]]:
@@ -95,7 +99,10 @@ def started(
 
 def check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
     """Run one batch on the native and the reference kernel, and compare them after each answer."""
-    view = view._replace(sites=sites)
+    local = [
+        number for _ in range(rng.choice((0, 8, 8))) for number in (rng.getrandbits(6), rng.randint(1, 2))
+    ]
+    view = view._replace(sites=sites, local=tuple(local))
     (r, w, *others), (next_w, next_pw) = case.quorums, case.next_quorums
     case = case._replace(
         quorums=(by_site[0] or r, by_site[1] or w, *others), next_quorums=(by_site[2] or next_w, next_pw)

@@ -389,15 +389,18 @@ def test_numbers_out_of_range_are_refused(twin):
         twin.Tally(unlinked, [])
 
 
-SITES = View(5, [[0, 1, 2, 3, 4]] * 4, [[0, 1, 2, 3, 4]] * 4, [0] * 4, sites=(0, 0, 1, 1, 2, 2))
-"""Two copies in the own site and in the next one, a single one in the farthest."""
+SITES = View(
+    5, [[0, 1, 2, 3, 4]] * 4, [[0, 1, 2, 3, 4]] * 4, [0] * 4, sites=(0, 0, 1, 1, 2, 2), local=(0b111, 2) * 4
+)
+"""Two copies in the own site and in the next one, a single one in the farthest. Node 2 is the witness."""
 
 
 @TWINS
 @pytest.mark.parametrize(
     ("quorum", "answers", "decides"),
     [
-        (native.LOCAL, [2, 3, 4, 1], 1),
+        (native.LOCAL, [3, 4, 1, 2], 1),
+        (native.LOCAL, [3, 4, 2, 1], 2),
         (native.EACH, [1, 2, 3, 4], 4),
         (native.EACH, [4, 3, 1, 2], 2),
         (3, [2, 3, 4, 1], 3),
@@ -419,7 +422,7 @@ def test_a_site_that_lacks_copies_is_named(twin):
     batch, tally, _ = started(twin, SITES, Case([0], [1], [1], (1, twin.EACH, 0, 0), set()), 0, twin.CLIENT)
     sets = {node: sets for _, node, _, sets, _ in tally.ask()}
     assert tally.settle(int32([0]), sets[2], b"\0") == [0]
-    assert (batch.status[0], tally.lacking(0)) == (columns.FAILED, (1 << 4, 1, 2))
+    assert (batch.status[0], tally.lacking(0)) == (columns.FAILED, (1 << 6, 1, 2))
 
 
 @TWINS
@@ -437,13 +440,20 @@ def test_reads_ask_near_replicas_first(twin, quorum, at_once):
 
 @TWINS
 def test_a_quorum_of_a_site_that_cannot_be_had_is_refused(twin):
-    """A node elsewhere may keep a hint for a copy, and is none of the site's."""
-    for stand_in, found in ((5, twin.SHORT), (NOBODY, twin.SHORT), (1, 0)):
+    """A node elsewhere may keep a hint for a copy, and is none of the site's. ``local`` has its voters."""
+    for stand_in, each, local in (
+        (5, twin.SHORT, twin.FAR),
+        (NOBODY, twin.SHORT, twin.FAR),
+        (1, twin.FAR, 0),
+    ):
         view = SITES._replace(reachable=[[0, stand_in, 2, 3, 4]] * 4)
-        for quorum in (twin.LOCAL, twin.EACH):
+        for quorum, voters, found in (
+            (twin.EACH, 0, each),
+            (twin.LOCAL, 0b101 | (stand_in == 1) << 1, local),
+            (twin.LOCAL, 0b001, twin.SHORT),
+        ):
             case = Case([0, 0], [1, 0], [2], (quorum, quorum, 0, 0), set())
-            far = 0 if found or quorum == twin.LOCAL else twin.FAR
-            assert started(twin, view, case, 0, twin.CLIENT)[2] == found | far
+            assert started(twin, view._replace(local=(voters, 2) * 4), case, 0, twin.CLIENT)[2] == found
 
 
 def with_update(twin, kinds):

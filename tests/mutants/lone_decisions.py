@@ -10,7 +10,7 @@ from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.routing import Topology
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.fence import FencedBackdating
-from sadik.node.takeover import service
+from sadik.node.takeover import scopes
 from tests.mutants.mutant import replaced
 
 
@@ -43,7 +43,7 @@ def a_takeover_raises_no_fence() -> Iterator[None]:
 @contextmanager
 def a_node_behind_a_broken_link_counts_as_down() -> Iterator[None]:
     """A node coordinates updates with fallbacks, although its peers reach the primaries."""
-    with replaced(service, "topology_of", lambda *reports: Topology()):
+    with replaced(scopes, "topology_of", lambda *reports: Topology()):
         yield
 
 

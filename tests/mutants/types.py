@@ -115,8 +115,8 @@ def any_replica_counts() -> Iterator[None]:
     """Each node that holds a counter adds to it by itself. So clients of several nodes are told the same sum,
     and several of them are told that they were the first."""
 
-    def anywhere(choice: Any, targets: Any, leader: Any = None) -> Any:
-        return selection.coordinators(targets)
+    def anywhere(choice: Any, rule: Any) -> Any:
+        return selection.coordinators(rule.targets)
 
     with replaced(routing.Choice, "coordinators", anywhere):
         yield

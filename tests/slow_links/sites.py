@@ -10,7 +10,7 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from itertools import permutations
+from itertools import permutations, product
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -30,6 +30,7 @@ from tests.commands.nodes import Error, parse
 ROUND_TRIPS_MS = (2, 200, 1500)
 PATIENCE_S = 600.0
 _CLUSTER_PORT = 7390
+_NEAR_S = 0.00005
 
 T = TypeVar("T")
 Words = Sequence[bytes | str]
@@ -77,7 +78,7 @@ class Response(NamedTuple):
 
 
 class Sites:
-    """A cluster whose nodes are a given round trip apart."""
+    """A cluster whose nodes are a given round trip apart. With zones, only those of different zones are."""
 
     def __init__(self, cluster: SimCluster, round_trip_ms: float) -> None:
         self.cluster, self.loop = cluster, cluster.loop
@@ -92,7 +93,24 @@ class Sites:
     def set_round_trip(self, round_trip_ms: float) -> None:
         self.round_trip_s = round_trip_ms / 1000
         for one, other in permutations(self.cluster.nodes.values(), 2):
-            self.cluster.network.path(one.host, other.host).draw_s = lambda: self.round_trip_s / 2
+            is_near = self.cluster.shape.zones and one.config.zone == other.config.zone
+            delay_s = _NEAR_S if is_near else self.round_trip_s / 2
+            self.cluster.network.path(one.host, other.host).draw_s = lambda delay_s=delay_s: delay_s
+
+    def at(self, site: str) -> list[str]:
+        return [name for name, node in self.cluster.nodes.items() if node.config.zone == site]
+
+    def cut(self, some: Sequence[str], others: Sequence[str], *, is_cut: bool = True) -> None:
+        network, nodes = self.cluster.network, self.cluster.nodes
+        for one, other in [*product(some, others), *product(others, some)]:
+            (network.close_path if is_cut else network.open_path)(nodes[one].host, nodes[other].host)
+
+    async def set_bucket(self, **properties: Any) -> None:
+        """Change database 0, and wait until all nodes route by the new properties."""
+        response = await self.request("n1", "PATCH", "/v1/buckets/0", msgspec.json.encode(properties))
+        assert response.status == 200, response
+        await asyncio.sleep(3)
+        await self.until(lambda: self.cluster.nodes["n1"].node.members.view.layout.is_settled, "a move ends")
 
     async def connect(self, name: str, *, as_cluster: bool = False) -> Connection:
         address = self.cluster.nodes[name].address

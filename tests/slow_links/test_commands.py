@@ -7,8 +7,10 @@ tests/commands/test_round_trips.py has the counts at the coordinator.
 from __future__ import annotations
 
 import asyncio
+import binascii
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count
 from typing import Any
 
 import msgspec
@@ -57,6 +59,10 @@ WITH_KEYS = {
 """The names of the commands with keys, by their round trips in a plain bucket."""
 IN_EXACT_BUCKETS = {"MOVE": 6}
 """In an exact bucket all other commands take two round trips: one to the owner, and its own."""
+WITHIN_A_SITE = {"SADIK.EXPLAIN": 1}
+"""With ``local`` quorums only this command waits for another site, because it shows all replicas."""
+TO_A_HOME = {"MOVE": 3}
+"""From another site only this command takes more than one round trip, because it writes to two buckets."""
 
 _GROUP = examples.CONTENTS["jobs"].replace("KEY", "new:#")
 EXAMPLES = [
@@ -195,28 +201,42 @@ def check(faults: Mapping[str, str]) -> None:
     assert is_right, "".join(f"\n{case}: {text}" for case, text in faults.items() if text)
 
 
+async def prepare(
+    sites: Sites, node: str, number: int, example: Example, tag: str
+) -> tuple[Connection, list[bytes]]:
+    client, prefix = await sites.connect(node), f"{{{tag}}}{number}:"
+    for word in shlex.split(example.line):
+        if (key := examples.KEY.match(word)) and key[1] in examples.CONTENTS:
+            await send_all(client, commands_in(examples.CONTENTS[key[1]].replace("KEY", word), prefix))
+    await send_all(client, commands_in(example.before, prefix))
+    words: list[Any] = commands_in(example.line, prefix)[0]
+    if b"CONTEXT" in words:
+        words[words.index(b"CONTEXT")] = (await client("SADIK.GET", words[1]))[0]
+    return client, words
+
+
+async def faults_at(
+    sites: Sites, node: str, most: Callable[[list[bytes]], int], tag: str = "t"
+) -> dict[str, str]:
+    """Send all examples to a node, and return the fault of each."""
+
+    async def play(number: int, client: Connection, words: list[bytes]) -> str:
+        await asyncio.sleep(number * _SPACING_S)
+        return await fault_of(sites, client, words, most(words))
+
+    scripts = [[b"SCRIPT", b"LOAD", one.encode()] for one in (examples.COUNT_SCRIPT, examples.READ_SCRIPT)]
+    await send_all(await sites.connect(node), scripts)
+    prepared = await asyncio.gather(*(prepare(sites, node, *one, tag) for one in enumerate(EXAMPLES)))
+    await sites.rest()
+    faults = await asyncio.gather(*(play(number, *one) for number, one in enumerate(prepared)))
+    return {f"{node} {example.line}": fault for example, fault in zip(EXAMPLES, faults, strict=True)}
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)
 def test_commands_with_keys(round_trip_ms: int, bucket: str) -> None:
     stated = by_name(WITH_KEYS) if bucket == "plain" else IN_EXACT_BUCKETS
-
-    async def prepare(
-        sites: Sites, node: str, number: int, example: Example
-    ) -> tuple[Connection, list[bytes]]:
-        client, prefix = await sites.connect(node), f"{{t}}{number}:"
-        for word in shlex.split(example.line):
-            if (key := examples.KEY.match(word)) and key[1] in examples.CONTENTS:
-                await send_all(client, commands_in(examples.CONTENTS[key[1]].replace("KEY", word), prefix))
-        await send_all(client, commands_in(example.before, prefix))
-        words: list[Any] = commands_in(example.line, prefix)[0]
-        if b"CONTEXT" in words:
-            words[words.index(b"CONTEXT")] = (await client("SADIK.GET", words[1]))[0]
-        return client, words
-
-    async def play(sites: Sites, number: int, client: Connection, words: list[bytes]) -> str:
-        await asyncio.sleep(number * _SPACING_S)
-        return await fault_of(sites, client, words, stated.get(name_of(words), 2 * (bucket != "plain")))
 
     async def story(sites: Sites) -> dict[str, str]:
         client = await sites.connect("n1")
@@ -224,16 +244,54 @@ def test_commands_with_keys(round_trip_ms: int, bucket: str) -> None:
             await send_all(client, commands_in("SADIK.BUCKET SET '{\"consistent\": true}'"))
             await sites.rest()
         node = await far_from_the_coordinator(sites)
-        scripts = [
-            [b"SCRIPT", b"LOAD", one.encode()] for one in (examples.COUNT_SCRIPT, examples.READ_SCRIPT)
-        ]
-        await send_all(await sites.connect(node), scripts)
-        prepared = await asyncio.gather(*(prepare(sites, node, *one) for one in enumerate(EXAMPLES)))
-        await sites.rest()
-        faults = await asyncio.gather(*(play(sites, number, *one) for number, one in enumerate(prepared)))
-        return {example.line: fault for example, fault in zip(EXAMPLES, faults, strict=True)}
+        return await faults_at(sites, node, lambda words: stated.get(name_of(words), 2 * (bucket != "plain")))
 
     check(at_distance(round_trip_ms, story))
+
+
+def within_a_site(words: list[bytes]) -> int:
+    return WITHIN_A_SITE.get(name_of(words), 0)
+
+
+async def make_local(sites: Sites, copies: int, **more: str) -> None:
+    """MOVE writes to database 1."""
+    properties = {"n": {"z0": copies, "z1": copies}, "r": "local", "w": "local", **more}
+    await sites.request("n1", "PATCH", "/v1/buckets/1", msgspec.json.encode(properties))
+    await sites.set_bucket(**properties)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(("size", "copies"), [(1, 1), (2, 1), (2, 2), (3, 2), (3, 3)])
+def test_no_command_with_keys_waits_for_another_site_with_local_quorums(size: int, copies: int) -> None:
+    async def story(sites: Sites) -> dict[str, str]:
+        await make_local(sites, copies)
+        faults = {}
+        # The tags share a slot. So each node has another role: coordinator, replica, or neither.
+        for node, tag in zip(sites.at("z1"), tags_of_one_slot(), strict=False):
+            faults |= await faults_at(sites, node, within_a_site, tag)
+        return faults
+
+    check(at_distance(200, story, nodes=2 * size, zones=2))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(("size", "copies"), [(1, 1), (2, 2), (3, 2)])
+def test_a_command_on_one_key_takes_no_round_trip_at_home_and_one_elsewhere(size: int, copies: int) -> None:
+    async def story(sites: Sites) -> dict[str, str]:
+        await make_local(sites, copies, home="z1")
+        tags, faults = tags_of_one_slot(), {}
+        for node in sites.at("z1")[:2]:
+            faults |= await faults_at(sites, node, within_a_site, next(tags))
+        for node in sites.at("z0"):
+            faults |= await faults_at(sites, node, lambda words: TO_A_HOME.get(name_of(words), 1), next(tags))
+        return faults
+
+    check(at_distance(200, story, nodes=2 * size, zones=2))
+
+
+def tags_of_one_slot() -> Iterator[str]:
+    slot = binascii.crc_hqx(b"t", 0) % 16384
+    return (tag for tag in map(str, count()) if binascii.crc_hqx(tag.encode(), 0) % 16384 == slot)
 
 
 @pytest.mark.deep

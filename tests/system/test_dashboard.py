@@ -308,6 +308,16 @@ def test_sites_are_told_apart(tmp_path: Path, page: Browser, servers: ExitStack)
     says(page, "RTT to fra", ".nodes")
     rows = page.run("[...document.querySelectorAll('.nodes tbody th')].map((one) => one.innerText)")
     assert [row.split()[0] for row in rows] == ["ams", "n1", "n3", "fra", "n2", "n4"]
+    says(page, "ams → fra", ".sites")
+    assert page.run("document.querySelectorAll('.sites line.well').length") == 2
+    page.open(address(sites[0], "#/layout"))
+    says(page, "first replica outermost")
+    assert (
+        page.run(
+            "[...document.querySelectorAll('.owners path')].filter((one) => one.getTotalLength()).length"
+        )
+        == 4
+    )
     page.open(address(sites[0], "#/keys/carts/"))
     says(page, "Each key has replicas in ams (2) and fra (1).")
     says(page, "Read quorum: a majority in the local site. Write quorum: a majority in each site.")
@@ -315,6 +325,11 @@ def test_sites_are_told_apart(tmp_path: Path, page: Browser, servers: ExitStack)
     says(page, "has 3 replicas")
     found = page.run("[...document.querySelectorAll('.versions tr')].map((one) => one.innerText)")
     assert sorted(found[1].split()[1:4]) == ["ams", "ams", "fra"]
+    page.open(address(sites[0]))
+    for node in (sites[1], sites[3]):
+        node.kill()
+    says(page, "Site fra is unreachable", ".verdict h2")
+    says(page, "0 of 2 up", ".sites")
 
 
 def test_page_obeys_its_policy(cluster: Cluster, page: Browser) -> None:

@@ -414,10 +414,12 @@ class Site(TypedDict):
 
     Attributes:
         round_trips_ms: Time of a round trip to each other zone, the median of the site's nodes.
+        backlog: For each other zone, the ``writes`` that it has not confirmed, and their ``lag_ms``.
     """
 
     site: str
     round_trips_ms: dict[str, float]
+    backlog: dict[str, dict[str, int]]
 
 
 class OverviewLayout(TypedDict):

@@ -167,6 +167,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
         eviction: The keys that a cache drops, as in maxmemory-policy of Redis. By default allkeys-lru.
         resolver: The installed function that makes one value of siblings, for Redis' commands and the Python
             client. Null is ``newest``, which answers leave out.
+        home: The site whose replicas run all commands, or lead an exact bucket; null for none.
         use: Only in answers, for a bucket with limits.
     """
 
@@ -189,6 +190,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     resolver: str | None = None
     eviction: Policy | None = None
     evict: bool = False
+    home: str | None = None
     use: Use | UnsetType = UNSET
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from sadik.members.view import NOBODY, Targets, View
+from sadik.members.view import View
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import quorum_sizes_of
@@ -54,15 +54,12 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
         refused: list[list[_Flags]] = []
         for one in filter(None, (targets, targets.also)):
             needs = quorum_sizes_of(properties, None, one.n)
-            up = np.where(np.array(view.up)[one.primaries], one.primaries, np.uint16(NOBODY))
             is_missing |= one.live_primaries < one.n
             refused.append([])
             for need, primaries in ((needs.r, needs.pr), (needs.w, needs.pw)):
-                is_short |= _lacks_quorum(view, one, up, need) | (one.live_primaries < primaries)
-                refused[-1].append(
-                    _lacks_quorum(view, one, selection.reachable(one), need)
-                    | (one.live_primaries < primaries)
-                )
+                too_few = one.live_primaries < primaries
+                is_short |= selection.lacks_quorum(one, need, with_fallbacks=False) | too_few
+                refused[-1].append(selection.lacks_quorum(one, need) | too_few)
         # Reads ask one side of a move, and writes both.
         reads.append(refused[0][0].mean())
         writes.append(np.logical_or.reduce([one[1] for one in refused]).mean())
@@ -85,22 +82,3 @@ def live_replicas_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes
         for side in filter(None, (targets, targets.also)):
             found |= {(int(up), side.n) for up in (side.live_primaries.min(), side.live_primaries.max())}
     return found.pop() if len(found) == 1 and targets.n else None
-
-
-def _lacks_quorum(view: View, targets: Targets, asked: npt.NDArray[np.uint16], need: int) -> _Flags:
-    """The partitions whose ``asked`` nodes are no quorum.
-
-    A negative ``need`` means a majority in each site.
-    """
-    is_there = asked != NOBODY
-    if need >= 0:
-        fewer: _Flags = is_there.sum(axis=1) < need
-        return fewer
-    # NOBODY gets the site -1.
-    sites = np.array([*view.sites, -1])
-    answering, held = sites[np.minimum(asked, len(view.sites))], sites[targets.primaries]
-    lacking = np.zeros(len(held), dtype=np.bool_)
-    for site in {*view.sites}:
-        replicas = (held == site).sum(axis=1)
-        lacking |= (answering == site).sum(axis=1) < replicas // 2 + (replicas > 0)
-    return lacking

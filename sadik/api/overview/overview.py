@@ -22,7 +22,8 @@ from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.report import NodeReport, report
-from sadik.api.overview.summary import Predictions, exact_buckets, report_document, sites_of, total
+from sadik.api.overview.sites import site_findings, sites_of
+from sadik.api.overview.summary import Predictions, exact_buckets, report_document, total
 from sadik.api.overview.troubles import TroubleLimits, troubles
 from sadik.api.overview.usage import bucket_documents, queue_documents
 from sadik.api.overview.whole_reports import whole_entries
@@ -146,6 +147,8 @@ class OverviewService:
         exact = exact_buckets(reports, layout.partitions)
         by_name = {name: one for name, (_, one) in found.items()}
         together, links = together_of(by_name), self._node.config.slow_links
+        zones = view.layout.zones
+        sites = sites_of({one["node"]: zones.get(one["node"], one["zone"]) for one in members}, by_name)
         return {
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.identity.node_id),
@@ -163,6 +166,7 @@ class OverviewService:
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
                     *oversized_findings(by_name),
+                    *site_findings(sites, nodes, zones),
                 ],
             ),
             "layout": {
@@ -175,10 +179,7 @@ class OverviewService:
             "total": {**total(reports, keys), "staleness": self._predictions.staleness(reports, copies)},
             "moves": moves,
             "nodes": nodes,
-            "sites": sites_of(
-                {NodeId(one["node"]): one["zone"] for one in members},
-                {name: one for name, (_, one) in found.items()},
-            ),
+            "sites": sites,
             "events": [{**one, "nodes": [*dict.fromkeys(map(node_of, one["nodes"]))]} for one in events],
             "buckets": bucket_documents(self._node, {name: one.buckets for name, one in by_name.items()}),
             "queues": queue_documents(one.queues for one in reports),

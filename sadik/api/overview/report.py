@@ -20,6 +20,7 @@ from sadik.config import NodeConfig
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
 from sadik.features.conversions.driver import ConversionProgress
+from sadik.features.operations.backlog import Backlog, backlogs
 from sadik.features.operations.bucket_summaries import keys_by_copies, sample_buckets
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
@@ -85,6 +86,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         losses: The exact partitions that it has salvaged in the last day.
         keys: The number of stored keys, by the N of their buckets; None from earlier versions.
         round_trips_ms: The median round trip to each site; empty if there is only one site.
+        backlog: The writes that it owes to each other site.
         is_open: Other machines reach it, and it has no secret.
         certificate_ends_ms: None without TLS.
         resp_cluster, resp_cluster_is_local: ``ClusterPort.address``, or empty, and ``ClusterPort.is_local``.
@@ -137,6 +139,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     limits_hit: list[str] = []
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
+    backlog: dict[str, Backlog] = {}
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -188,6 +191,7 @@ def report(
         open_files_max=open_files_max,
         is_open=_is_open(node.config),
         round_trips_ms=_round_trips_ms(node),
+        backlog=backlogs(node.batches, node.hints, node.clock.wall_ms()),
         keys=list(keys_by_copies(node.buckets, node.engine).items()),
         certificate_ends_ms=certificate_ends_ms,
         resp_cluster=str(cluster_port.address or "") if cluster_port else "",

@@ -16,8 +16,6 @@ from sadik.api.overview.report import NodeReport
 from sadik.commands.client_errors import CLUSTER, cause_of
 from sadik.env.clock import Clock
 from sadik.features.consistent.report import without_majority
-from sadik.ids import NodeId
-from sadik.members.distances import median
 from sadik.metrics.instruments import SECONDS
 from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.quorums.staleness import OPERATIONS, TimeHistogram, predict
@@ -115,24 +113,6 @@ def total(reports: Sequence[NodeReport], keys: KeyCountEstimate) -> dict[str, An
             "most": max((one.siblings_max for one in reports), default=0),
         },
     }
-
-
-def sites_of(zones: Mapping[NodeId, str], reports: Mapping[NodeId, NodeReport]) -> list[dict[str, Any]]:
-    """The sites of a cluster, each with its round trips to the others. Empty if there is only one site.
-
-    Args:
-        zones, reports: The zones of all members, and the reports of those that answer.
-    """
-    sites = sorted({*zones.values()})
-    if len(sites) < 2:
-        return []
-    found = []
-    for site in sites:
-        inside = [one.round_trips_ms for name, one in reports.items() if zones[name] == site]
-        taken = {other: [one[other] for one in inside if other in one] for other in sites if other != site}
-        times_ms = {other: round(median(times), 3) for other, times in taken.items() if times}
-        found.append({"site": site, "round_trips_ms": times_ms})
-    return found
 
 
 class Predictions:

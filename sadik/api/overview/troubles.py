@@ -252,6 +252,19 @@ def _refusal_sentence(reads: float, writes: float) -> str:
 
 def _down_nodes(nodes: Sequence[Mapping[str, Any]], horizon_ms: int, now_ms: int) -> Findings:
     down = [one["node"] for one in nodes if one["state"] != "alive" and not _down_processes(one)]
+    sites: dict[str, list[str]] = {}
+    for one in nodes:
+        sites.setdefault(one["zone"], []).append(one["node"])
+    for site, names in sites.items():
+        if {*names} <= {*down}:
+            down = [name for name in down if name not in names]
+            are = plural(len(names), "is", "are")
+            yield (
+                "warning",
+                f"Site {site} is unreachable: {_listed(names)} {are} down or cut off",
+                "Check the network to the site first. Its nodes may still be taking writes that no other "
+                "site has, so replace them only if they are known to be lost",
+            )
     if down:
         yield (
             "warning",

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+import numpy as np
+
 from sadik.api.resp.slot_map import Master, SlotMap, id_of
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import DATA, Kind, Packed
@@ -26,9 +28,10 @@ from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
 from sadik.features.consistent.service import ExactService
 from sadik.ids import NodeId
-from sadik.members.view import Targets, View
+from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Rule
 from sadik.settings import Address
 
 _ASK_MS: Final = 1000
@@ -88,9 +91,9 @@ class ClusterPort:
         self._linked_ms: dict[NodeId, int] = {}
         self._withdrawn: set[NodeId] = set()
         self._asking: StandingRequest[_PortRequest, bytes] | None = None
-        self._maps: dict[tuple[Targets, str, int | None, bytes], SlotMap] = {}
+        self._maps: dict[tuple[Rule, str, int | None, bytes], SlotMap] = {}
         self._view: View | None = None
-        self._degraded: frozenset[NodeId] = frozenset()
+        self._degraded: object = None
         self._changed_ns = 0
         self._is_withdrawn = False
 
@@ -114,20 +117,29 @@ class ClusterPort:
         """The present map of a bucket, for a client that has reached this node at ``host``."""
         self.look()
         view, me = self._batches.view, self._batches.node
-        properties = self._buckets.properties(bucket)
-        targets = view.targets(properties.n, bucket)
+        routes = self._batches.routes.of(known := self._buckets.get(bucket))
+        properties, rule = known.properties, routes.choice.rule(known)
+        targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
         exact = self._exact.buckets.get(bucket)
         order = None if exact is None else exact.owner_order
-        place = targets, host, partition, b"" if exact is None else exact.order_id
+        place = rule._replace(leader=None), host, partition, b"" if exact is None else exact.order_id
         found = self._maps.get(place)
         if found is None:
             masters = {
                 node: Master(node, self.id_of(node), one) for node, one in self._addresses_for(host).items()
             }
+            if rule.has_home:
+                order = np.take_along_axis(
+                    targets.primaries, ranks[targets.primaries].argsort(kind="stable"), 1
+                )
+            elif rule.is_local:
+                # A client must not learn of another site, whose map would lead it there.
+                here = {me, *(node for node, site in zip(view.nodes, view.sites, strict=True) if not site)}
+                masters = {node: master for node, master in masters.items() if node in here}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            found = SlotMap(view, targets, me, masters, self._degraded, partition, order)
+            found = SlotMap(view, targets, me, masters, routes.choice.passed_over, partition, order)
             self._maps[place] = found
         return found
 
@@ -149,9 +161,10 @@ class ClusterPort:
 
     def look(self) -> None:
         """Drop the maps if the view or the degraded nodes have changed."""
-        view, degraded = self._batches.view, self._batches.health.degraded
-        if view is not self._view or self._degraded.symmetric_difference(degraded):
-            self._view, self._degraded = view, frozenset(degraded)
+        routes = self._batches.routes
+        degraded = routes.choice.passed_over, (routes.site or routes).choice.passed_over
+        if routes.view is not self._view or degraded != self._degraded:
+            self._view, self._degraded = routes.view, degraded
             self._on_change()
 
     def is_calm(self) -> bool:

@@ -199,7 +199,10 @@ class Sentinel:
 
     def has_quorum(self) -> bool:
         """Whether this node reaches enough nodes to serve database 0."""
-        return self._readiness.was_ready() and self._batches.view.live_node_count >= self.nodes_needed()
+        properties = self._buckets.properties(_DATABASE)
+        if not self._readiness.was_ready() or self._batches.view.live_node_count < self.nodes_needed():
+            return False
+        return "local" not in (properties.r, properties.w) or self._readiness.serves(properties)
 
     def nodes_needed(self) -> int:
         """The number of live nodes that the quorums of database 0 need."""

@@ -23,7 +23,7 @@ from sadik.ids import stamp_at
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 from sadik.members.view import View
-from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.buckets.properties import has_several_coordinators
 from sadik.node.quorums.options import RequestOptions
 
 MANY: Final = 4 * PART_ELEMENTS
@@ -89,7 +89,7 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
         return True
     services, properties = call.server.node, call.transaction.bucket.properties
     return collection.kind != typed.SORTED and not (
-        are_updates_anywhere(properties) or services.health.troubled
+        has_several_coordinators(properties) or services.health.troubled
     )
 
 

@@ -53,7 +53,7 @@ from sadik.features.collections.watches import Watched
 from sadik.features.transactions.interface import REPLICA
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
-from sadik.node.buckets.properties import are_updates_anywhere
+from sadik.node.buckets.properties import has_several_coordinators
 
 _PART_MAX: Final = (1 << 64) - 1
 _SEQUENCES: Final = 1 << 64
@@ -136,7 +136,7 @@ def _own_id(call: Call, name: bytes) -> bytes:
     """
     services = call.server.node
     view, properties = services.batches.view, call.transaction.bucket.properties
-    if all(view.up) and not (services.health.troubled or are_updates_anywhere(properties)):
+    if all(view.up) and not (services.health.troubled or has_several_coordinators(properties)):
         return name
     # The ranges go to the nodes in turn. The first one is left to a coordinator that suspects nothing.
     number = int.from_bytes(name[8:ID_BYTES]) // _SEQUENCES_OF_NODE

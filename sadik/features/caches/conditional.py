@@ -61,7 +61,7 @@ async def confirmed_tombstones(
 
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
     """Whether a node was demoted, and another one may have updated some keys since it read them."""
-    return node in core.batches.routes.choice.passed_over and any(
+    return node in core.batches.routes.of(bucket).choice.passed_over and any(
         core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
         for _, name, _ in items
     )

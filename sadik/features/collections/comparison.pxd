@@ -18,7 +18,7 @@ cdef object _QUESTIONS, _ANSWERS
 
 @cython.final
 cdef class OtherReplicas:
-    cdef object _targets, _quorum_sizes
+    cdef object _quorum_of
     cdef int _shift
     cdef list _by_partition
     cdef dict _distinct
@@ -40,7 +40,7 @@ cdef class CollectionComparison:
 
 
 cdef class CollectionComparer:
-    cdef object _view
+    cdef object _routes
     cdef CollectionCache _cache
     cdef dict _asked, _known
     cdef BatchStore _store
@@ -48,7 +48,7 @@ cdef class CollectionComparer:
     cdef Peers _peers
 
     @cython.locals(owner=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple, need=Py_ssize_t, asked=list)
-    cpdef set compare(self, view, bucket, dict wanted, quorum_sizes, done, fail)
+    cpdef set compare(self, routes, bucket, dict wanted, quorum_sizes, done, fail)
     @cython.locals(one=CollectionComparison, known=PeerProgress, questions=list)
     cpdef ask(self, node, list asked)
     cdef _count(self, CollectionComparison one, bint is_known)
@@ -63,6 +63,6 @@ cdef class CollectionComparer:
     cdef CacheEntry _refreshed(self, question)
     @cython.locals(frame=frames.Frame)
     cpdef _on_questions(self, messages)
-    cpdef OtherReplicas replicas(self, view, Bucket bucket, quorum_sizes)
+    cpdef OtherReplicas replicas(self, routes, Bucket bucket, quorum_sizes)
     cdef _end_if_decided(self, CollectionComparison one)
     cdef bint _is_stalled(self, CollectionComparison one) except -1

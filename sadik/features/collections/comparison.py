@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from sadik.comms.messages import REPLY, Kind, Packed, Unsigned, decoded, encode
@@ -22,8 +23,8 @@ from sadik.features.collections.remote_copies import CollectionRef
 from sadik.ids import NodeId
 from sadik.kernels import digest, replica, typed
 from sadik.kernels.buffers import Hasher
-from sadik.members.view import Targets, View
 from sadik.node.buckets.facts import Bucket
+from sadik.node.coordinator.routing import Routes, Rule
 from sadik.node.data.items import CollectionKind, Digest, Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -84,10 +85,19 @@ class CollectionDeltas(Packed, array_like=True, frozen=True):
 
 
 class OtherReplicas:
-    """The replicas that this node may ask for the reads of one bucket, with one quorum, in one view."""
+    """The replicas that this node may ask for the reads of one bucket, with one quorum, under some routes."""
 
-    def __init__(self, view: View, targets: Targets, quorum_sizes: QuorumSizes) -> None:
-        self._targets, self._quorum_sizes = targets, quorum_sizes
+    def __init__(self, routes: Routes, bucket: Bucket, quorum_sizes: QuorumSizes) -> None:
+        view = routes.view
+        targets, local = view.targets(bucket.n, bucket.name), routes.local_quorums(bucket)
+        self._quorum_of = partial(
+            selection.comparison_quorum,
+            targets,
+            quorum_sizes.r,
+            quorum_sizes.pr,
+            local,
+            routes.of(bucket).avoided,
+        )
         self._shift = 16 - view.partition_bits
         self._by_partition: list[Replicas | None] = [None] * (1 << view.partition_bits)
         # Most partitions have the same replicas as others, and then share one object.
@@ -97,8 +107,7 @@ class OtherReplicas:
         partition = (place[0] << 8 | place[1]) >> self._shift
         found = self._by_partition[partition]
         if found is None:
-            sizes = self._quorum_sizes
-            found = selection.comparison_quorum(self._targets, partition, sizes.r, sizes.pr)
+            found = self._quorum_of(partition)
             found = self._by_partition[partition] = self._distinct.setdefault(found, found)
         return found
 
@@ -148,8 +157,8 @@ class CollectionComparer:
         self._peers = peers
         # By request: the node, its comparisons, and the time at which they were sent.
         self._asked: dict[int, tuple[NodeId, list[CollectionComparison], int]] = {}
-        self._view: View | None = None
-        self._known: dict[tuple[Targets, int, int], OtherReplicas] = {}
+        self._routes: Routes | None = None
+        self._known: dict[tuple[Rule, int, int], OtherReplicas] = {}
         # The arguments and the result of the latest call of ``replicas``.
         self._last: tuple[Any, ...] = ()
         peers.on_batch(Kind.NEWS, self._on_questions)
@@ -158,7 +167,7 @@ class CollectionComparer:
 
     def compare(
         self,
-        view: View,
+        routes: Routes,
         bucket: Bucket,
         wanted: Mapping[CollectionRef, Record],
         quorum_sizes: QuorumSizes,
@@ -173,7 +182,7 @@ class CollectionComparer:
         Returns:
             The digests of the other keys.
         """
-        replicas, covered = self.replicas(view, bucket, quorum_sizes), set()
+        replicas, covered = self.replicas(routes, bucket, quorum_sizes), set()
         by_node: dict[NodeId, list[CollectionComparison]] = {}
         for reference, owner in wanted.items():
             need, others = replicas.of(owner.digest)
@@ -197,15 +206,14 @@ class CollectionComparer:
             self.ask(node, asked)
         return covered
 
-    def replicas(self, view: View, bucket: Bucket, quorum_sizes: QuorumSizes) -> OtherReplicas:
-        if view is not self._view:
-            self._view, self._known = view, {}
+    def replicas(self, routes: Routes, bucket: Bucket, quorum_sizes: QuorumSizes) -> OtherReplicas:
+        if routes is not self._routes:
+            self._routes, self._known = routes, {}
         elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
             return self._last[3]  # type: ignore[no-any-return]
-        targets = view.targets(bucket.n, bucket.name)
-        place = targets, quorum_sizes.r, quorum_sizes.pr
+        place = routes.choice.rule(bucket), quorum_sizes.r, quorum_sizes.pr
         if place not in self._known:
-            self._known[place] = OtherReplicas(view, targets, quorum_sizes)
+            self._known[place] = OtherReplicas(routes, bucket, quorum_sizes)
         self._last = bucket, bucket.n, quorum_sizes, self._known[place]
         return self._known[place]
 

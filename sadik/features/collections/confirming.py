@@ -20,6 +20,7 @@ from sadik.node.coordinator.updates import News
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.selection import sites_with_quorum
 from sadik.storage.engine import Entry
 
 Confirmed = Callable[[list[bytes], list[bytes]], None]
@@ -29,7 +30,8 @@ Confirmed = Callable[[list[bytes], list[bytes]], None]
 class ExpiryConfirmer:
     """Reads the records of keys from all primaries that are up, and merges the answers into this replica.
 
-    These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link.
+    These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link. With
+    ``w=local`` they must also leave out no site's quorum, because a cut-off site may be renewing the key.
     """
 
     def __init__(self, batches: Batches, store: Store) -> None:
@@ -48,8 +50,12 @@ class ExpiryConfirmer:
         for entry in keys:
             bucket = self._store.buckets.of(entry.name)
             targets = view.targets(bucket.properties.n, bucket.name)
-            live = int(targets.live_primaries[view.partition_of(entry.digest)])
-            if 2 * live > targets.n:
+            primaries = targets.primaries[view.partition_of(entry.digest)].tolist()
+            down = [view.sites[one] for one in primaries if not view.up[one]]
+            live, sites = targets.n - len(down), [view.sites[one] for one in primaries]
+            if 2 * live > targets.n and not (
+                bucket.properties.w == "local" and sites_with_quorum(down, sites)
+            ):
                 groups[bucket.name, live].append(_hashed(bucket, entry))
             else:
                 unreachable.append(entry.digest)

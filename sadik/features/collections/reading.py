@@ -180,7 +180,9 @@ class CollectionReader(Feature):
             task.add_done_callback(self._tasks.discard)
 
         if not (self._hints.has_sets and self._hints.may_have_sets(b"".join([one[0] for one in wanted]))):
-            return self._comparison.compare(self._batches.view, bucket, wanted, quorum_sizes, done, by_parts)
+            return self._comparison.compare(
+                self._batches.routes, bucket, wanted, quorum_sizes, done, by_parts
+            )
         for reference in wanted:
             by_parts(reference)
         return set()
@@ -194,7 +196,7 @@ class CollectionReader(Feature):
         done: Compared,
     ) -> dict[CollectionRef, Record]:
         """Ask the questions for clocks, and return the others."""
-        replicas = self.replicas(self._batches.view, bucket, quorum_sizes)
+        replicas = self.replicas(self._batches.routes, bucket, quorum_sizes)
         timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
         for reference in [one for one in wanted if one[1] == CLOCKS]:
             self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
@@ -276,9 +278,9 @@ class CollectionReader(Feature):
         """The collection above a floor, once R replicas have answered; None if one has a later floor."""
         view, properties = self._batches.view, named.bucket.properties
         targets = view.targets(properties.n, named.bucket.name)
-        partition = view.partition_of(named.digest)
+        partition, by_site = view.partition_of(named.digest), self._batches.routes.local_quorums(named.bucket)
         local = await self._local_copy(named, kind, floor)
-        need, live = selection.read_quorum(targets, partition, quorum_sizes.r)
+        need, live = selection.read_quorum(targets, partition, quorum_sizes.r, by_site)
         got = int(view.me in live and local.shown.is_whole)
         if got < need:
             timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)

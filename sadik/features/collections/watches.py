@@ -82,7 +82,7 @@ class Watches(Feature):
         self._cache, self._loans = local.cache, local.loans
         # For this node's clients: the coordinator that was asked, and the call that wakes them.
         self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
-        self._routed_by: tuple[object, object] = None, None
+        self._routed_by: object = None
         # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
         self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
         # By token, the nodes that were woken and have not reported since, with the time of each WAKE.
@@ -171,9 +171,8 @@ class Watches(Feature):
 
     def on_tick(self, now_ns: int) -> None:
         """Wake the clients that no write wakes, and end the turns of nodes that do not report."""
-        view, degraded = self._batches.view, self._batches.health.degraded
-        if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
-            self._routed_by = view, degraded
+        if self._batches.routes is not self._routed_by:
+            self._routed_by = self._batches.routes
             for place in [place for place, own in self._own.items() if own[0] != self._coordinator_of(place)]:
                 self._send(self._own[place][0], Kind.WATCH, place, 0)
                 self._wake(place)
@@ -185,7 +184,11 @@ class Watches(Feature):
         if not (self._changed or self._woken):
             return
         self._unsettled.clear()
-        self._end_turns(lambda node, at_ns: node in degraded or now_ns - at_ns > self._head_start_s() * 1e9)
+        self._end_turns(
+            lambda node, at_ns: (
+                node in self._batches.health.degraded or now_ns - at_ns > self._head_start_s() * 1e9
+            )
+        )
         self._wake_watchers()
 
     # The coordinator.

@@ -121,7 +121,7 @@ class ExactBucket:
         self._followings: list[Following] = []
         self._is_settled = False
         self._places = Places(self)
-        self._replicas: tuple[Sequence[NodeId], bytes, bool] | None = None
+        self._replicas: tuple[Sequence[NodeId], bytes, bool, list[bool]] | None = None
         self._election_ns = self._chores_ns = self._news_ns = 0
         self._is_queued = self.has_resigned = self._is_asked = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -209,13 +209,16 @@ class ExactBucket:
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
-        # Several sites keep the layout's order, so that each owns a part of the bucket.
-        unites_owners &= len(view.site_names) == 1 and not self.hard_state.bucket.properties.together
-        replicas = view.nodes, targets.primaries.tobytes(), unites_owners
+        properties = self.hard_state.bucket.properties
+        is_away = [view.site_names[site] != properties.home for site in view.sites]
+        # Several sites without a home keep the layout's order, so that each owns a part of the bucket.
+        unites_owners &= (len(view.site_names) == 1 or not all(is_away)) and not properties.together
+        replicas = view.nodes, targets.primaries.tobytes(), unites_owners, is_away
         if replicas != self._replicas:
             self._replicas = replicas
             rows = list(map(tuple, targets.primaries.tolist()))
             rows = with_common_owners(rows, view.nodes, self.name) if unites_owners else rows
+            rows = rows if all(is_away) else [tuple(sorted(row, key=is_away.__getitem__)) for row in rows]
             self.owner_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
             self.order_id = self.owner_order.tobytes()
             self._on_replicas(view.nodes, rows)

@@ -112,7 +112,7 @@ class Endings(Feature):
         self._known: dict[int, tuple[int, NodeId]] = {}
         self._known_before: dict[int, tuple[int, NodeId]] = {}
         self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
-        self._routed_by: tuple[object, object] = None, None
+        self._routed_by: object = None
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
         # Each ending has the monotonic time at which its wait began.
@@ -188,9 +188,12 @@ class Endings(Feature):
         return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
     def _has_majority(self, bucket: Bucket) -> bool:
-        """A node that is cut off may have an old expiry."""
-        view = self._batches.view
-        return 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
+        """A node that is cut off may have an old expiry. A site with its own quorums asks only these."""
+        view, routes = self._batches.view, self._batches.routes
+        return (
+            routes.of(bucket) is not routes
+            or 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
+        )
 
     def check(self, ending: Ending) -> None:
         """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
@@ -227,9 +230,11 @@ class Endings(Feature):
 
     def on_tick(self, now_ns: int) -> None:
         """Check the endings that no node has reported in time."""
-        view, degraded = self._batches.view, self._batches.health.degraded
-        if view is not self._routed_by[0] or degraded is not self._routed_by[1]:
-            self._routed_by, self._rerouted_ms = (view, degraded), self._clock.wall_ms()
+        view, routes = self._batches.view, self._batches.routes
+        if (
+            routed_by := (view, routes.choice.passed_over, routes.site and routes.site.choice)
+        ) != self._routed_by:
+            self._routed_by, self._rerouted_ms = routed_by, self._clock.wall_ms()
         if self._returned_ns is None and not (self._waiting or self._waiting_long):
             return
         wait_ns = _WAIT_MS * 1_000_000 + self._peers.limits.extra_ns(_WAIT_ROUND_TRIPS)

@@ -120,12 +120,14 @@ class PauseRequest(Packed, array_like=True, frozen=True):
 
     Attributes:
         facts: Facts of the bucket in the format of gossip, which the node merges first; ``b""`` for none.
-        holds: The node is to hold back the writes of its clients. Any other request ends that.
+        holds: The node is to hold back the writes of its clients. A plain request ends that.
+        repairs: The node is to run a round of anti-entropy.
     """
 
     bucket: bytes
     facts: bytes = b""
     holds: bool = False
+    repairs: bool = False
 
 
 class PauseReply(Packed, array_like=True, frozen=True):
@@ -136,6 +138,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
         has_records: The node stores a record of the bucket.
         has_hints: The node keeps hints, of any bucket.
         usage: With the data of the bucket. None from earlier versions.
+        is_drained: After a hold: the node's requests have ended, and it keeps no hint for a node that is up.
     """
 
     facts: bytes
@@ -143,6 +146,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
     has_records: bool
     has_hints: bool
     usage: Usage | None = None
+    is_drained: bool = True
 
 
 class BucketPage(NamedTuple):

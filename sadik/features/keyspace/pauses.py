@@ -1,4 +1,4 @@
-"""Pauses of a bucket's writes in the whole cluster, during which it is flushed or converted.
+"""Pauses of a bucket's writes in the whole cluster, during which it is flushed, converted or moved.
 
 Each node holds back the new writes of its own clients (``commands/paused.py``), and lets forwarded ones pass.
 It then waits for the requests that it has begun. So no write is under way once all nodes have answered.
@@ -7,8 +7,8 @@ It then waits for the requests that it has begun. So no write is under way once 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
 from sadik.comms.endpoint import Endpoint, all_replies, replies_in
@@ -22,6 +22,7 @@ from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
+from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 from sadik.node.room import UsageMeter
 from sadik.storage.service import SyncService
@@ -34,6 +35,8 @@ _LEASE_MS: Final = 1000
 """A hold ends by itself after this time, because the node that has asked for it may die."""
 _HOLD_ROUND_TRIPS: Final = 2
 """The round trips of a request under way, which slow links add to both times."""
+_REPLICATION_ATTEMPTS: Final = 3
+_REPAIR_MS: Final = 600_000
 
 
 class WritePauses(Feature):
@@ -50,6 +53,7 @@ class WritePauses(Feature):
         sync: SyncService,
         peers: Peers,
         hints: HintStore,
+        exchange: Exchanges,
         meter: UsageMeter,
         timeout_ms: int,
         before_reply: Callable[[bytes], Awaitable[None]],
@@ -59,7 +63,7 @@ class WritePauses(Feature):
         self._store, self._buckets = store, store.buckets
         self._sync = sync
         self._peers = peers
-        self._hints = hints
+        self._hints, self._exchange = hints, exchange
         self._meter = meter
         self._timeout_ms = timeout_ms
         self._leases: dict[tuple[bytes, str], asyncio.TimerHandle] = {}
@@ -143,6 +147,42 @@ class WritePauses(Feature):
         """
         return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
 
+    @asynccontextmanager
+    async def replicated(
+        self, name: bytes, nodes: Collection[NodeId], repairing: Collection[NodeId]
+    ) -> AsyncIterator[None]:
+        """Pause a bucket once all of some nodes have its writes. They get its new facts before writes resume.
+
+        Args:
+            repairing: These nodes run anti-entropy first, because a node that has crashed leaves no hints.
+        Raises:
+            Unavailable: A node does not answer, or still has writes to send. The block has not run.
+        """
+        request = PauseRequest(name, repairs=True)
+        all_replies(await self._endpoint.ask_all(repairing, request, timeout_ms=_REPAIR_MS), _unconfirmed)
+        try:
+            for attempt in range(_REPLICATION_ATTEMPTS):
+                if attempt:
+                    await self.tell(name, nodes)
+                    await asyncio.sleep(_LEASE_MS / 1000)
+                # The first round ends the requests of clients, and the second the writes that they forwarded.
+                await self.hold(name, nodes)
+                replies = await self.hold(name, nodes)
+                if not (late := [node for node, reply in replies.items() if not reply.is_drained]):
+                    break
+            else:
+                text = (
+                    f"node {late[0]} still has writes to replicate, as `sadik hints` shows; nothing was done"
+                )
+                raise Unavailable(text)
+            yield
+            # Gossip brings the facts to a node that does not answer now.
+            with suppress(Unavailable):
+                await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name]), holds=True))
+        finally:
+            with suppress(Unavailable):
+                await self.tell(name, nodes)
+
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
         outcomes = await self._endpoint.ask_all(sorted(nodes), request, timeout_ms=timeout_ms)
@@ -158,9 +198,10 @@ class WritePauses(Feature):
         bucket = buckets.for_merge(name)
         if request.facts:
             buckets.merge(request.facts)
-        if request.holds:
-            await self.hold_here(name)
-        else:
+        if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
+            raise Unavailable("its anti-entropy has not reached all nodes that are up")
+        is_drained = request.holds and await self.hold_here(name)
+        if not (request.holds or request.repairs):
             self.release_here(name)
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             await self._before_reply(name)
@@ -176,17 +217,18 @@ class WritePauses(Feature):
             any(map(engine.count_bytes, spaces)),
             self._hints.has_sets,
             self._meter.usage(bucket),
+            is_drained and not any(map(self._peers.is_up, self._hints.waiting)),
         )
 
-    async def hold_here(self, name: bytes, holder: str = "") -> None:
-        """Hold back the writes of this node's clients for one lease, and wait for the requests in flight."""
+    async def hold_here(self, name: bytes, holder: str = "") -> bool:
+        """Hold back the writes of this node's clients for one lease. True once the requests in flight end."""
         self._buckets.for_merge(name)
         if (lease := self._leases.get((name, holder))) is not None:
             lease.cancel()
         loop = asyncio.get_running_loop()
         self._leases[name, holder] = loop.call_later(self.lease_ms / 1000, self.release_here, name, holder)
         self._update_hold(name)
-        await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
+        return await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
 
     def release_here(self, name: bytes, holder: str = "") -> None:
         """End one hold. Writes resume when the bucket has no other holder."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 
 import msgspec
 import numpy as np
@@ -18,7 +19,7 @@ from sadik.features.keyspace import pauses
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
-from sadik.members.copies import Copies, sites_of
+from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.view import View, order_by
 from sadik.node import levels
@@ -95,7 +96,8 @@ class BucketChanges:
         Raises:
             InvalidRequest: A property is out of range, this node lacks the resolver, or N changes while data
                 moves.
-            QuorumMissed, Unavailable: Too few nodes agree to another N, or a conversion has failed.
+            QuorumMissed, Unavailable: Too few nodes agree to another N, a conversion has failed, or a new
+                home lacks some writes.
         """
         known, layout = self._buckets.get(bucket), self._members.view.layout
         if known.is_converted:
@@ -103,6 +105,10 @@ class BucketChanges:
         properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
         check_properties(properties)
         self._check_sites(bucket, properties.n)
+        moves_home = (properties.home or None) != (known.properties.home or None)
+        if moves_home and properties.home:
+            self._check_sites(bucket, by_site({properties.home: 1}))
+            self._members.check_level(levels.HOMES, "buckets with a home")
         if properties.resolver and properties.resolver != known.properties.resolver:
             load_resolver(properties.resolver)
             self._members.check_level(levels.RESOLVERS, "buckets with a resolver")
@@ -135,7 +141,14 @@ class BucketChanges:
                 await self._conversions.wait_for_move()
         if converts:
             await self._conversions.run(bucket, properties)
-        else:
+            return
+        # A local quorum at the new home would miss the writes that are still on their way there.
+        waits = moves_home and known.stored and "local" in (known.properties.w, properties.w)
+        nodes = [self._members.me, *self._members.linked()]
+        serving = [node for node in nodes if (properties.home or None) in (None, layout.zones.get(node))]
+        async with self._pauses.replicated(bucket, nodes, serving) if waits else nullcontext():
+            if known.is_converted:
+                raise being_converted(bucket)
             stamp = self._store.stamp_above(0)
             await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
 

@@ -6,6 +6,8 @@ Only a quorum that the stop makes worse counts:
   during a move a write also needs its quorum among the new replicas.
 * **Copies.** A replica that is still catching up answers, but lacks acknowledged writes. As many up-to-date
   replicas must remain as a request needs, but at most N - 1. The stopping node counts as up to date.
+* **Sites.** With ``each``, every site must keep a majority. With ``local``, it must keep half of its replicas
+  up to date, because a witness completes the quorum. A site with one replica is served by another site.
 * **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
 """
 
@@ -19,6 +21,7 @@ import numpy.typing as npt
 
 from sadik.features.processes import whole_nodes
 from sadik.ids import NodeId, node_of
+from sadik.kernels import quorum
 from sadik.members.layout import Layout
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.registry import BucketProperties
@@ -105,9 +108,9 @@ def losses(
         if not after.n:
             continue
         quorum_sizes = quorum_sizes_of(properties, None, after.n)
-        most = max(quorum_sizes.r, quorum_sizes.w)
-        if by_site := min(quorum_sizes.r, quorum_sizes.w) < 0:
-            most = max(most, after.n // 2 + 1)
+        needs, sites = (quorum_sizes.r, quorum_sizes.w), len(set(now.sites))
+        by_name = {quorum.LOCAL: int(_by_site(after, True).max()) // 2 + 1, quorum.EACH: after.n // 2 + 1}
+        most = max(by_name.get(need, need) for need in needs)
         copies = whole_now[before.primaries].sum(axis=1), whole_then[after.primaries].sum(axis=1)
         found = [
             _describe_loss(_answering(before), _answering(after), most, "live replica"),
@@ -115,10 +118,16 @@ def losses(
                 _live(before), _live(after), max(quorum_sizes.pr, quorum_sizes.pw), "live primary replica"
             ),
             _describe_loss(
-                _sites_with_majority(now, before),
-                _sites_with_majority(then, after),
-                by_site * len(set(now.sites)),
+                _sites_with_majority(before),
+                _sites_with_majority(after),
+                sites * (quorum.EACH in needs),
                 "answering site",
+            ),
+            _describe_loss(
+                _sites_with_half(before, whole_now),
+                _sites_with_half(after, whole_then),
+                sites * (quorum.LOCAL in needs and sites > 1),
+                "up-to-date site",
             ),
             _describe_loss(*copies, max(1, min(most, after.n - 1)), "up-to-date replica"),
         ]
@@ -146,15 +155,28 @@ def _answering(targets: Targets) -> _Counts:
     return count
 
 
-def _sites_with_majority(view: View, targets: Targets) -> _Counts:
+def _by_site(targets: Targets, is_counted: selection.Mask | bool) -> _Counts:
+    """By site and partition, the number of primaries whose places are counted."""
+    held = selection.sites_of(targets, targets.primaries)
+    return np.array([((held == site) & is_counted).sum(axis=1) for site in set(targets.sites)])
+
+
+def _sites_with_majority(targets: Targets) -> _Counts:
     """By partition, the number of sites that have a live majority of their replicas, or no replica."""
-    # The last entry is the site of NOBODY.
-    sites = np.array([*view.sites, -1])
-    asked, held = sites[np.minimum(selection.reachable(targets), len(view.sites))], sites[targets.primaries]
-    count: _Counts = np.zeros(len(held), dtype=np.int64)
-    for site in set(view.sites):
-        replicas = (held == site).sum(axis=1)
-        count += (asked == site).sum(axis=1) >= replicas // 2 + (replicas > 0)
+    held, answering = (
+        selection.sites_of(targets, one) for one in (targets.primaries, selection.reachable(targets))
+    )
+    copies = _by_site(targets, True)
+    count: _Counts = (_by_site(targets, held == answering) >= copies // 2 + (copies > 0)).sum(axis=0)
+    return count
+
+
+def _sites_with_half(targets: Targets, is_whole: selection.Mask) -> _Counts:
+    """By partition, the number of sites with half of their primaries up to date, or with at most one."""
+    copies = _by_site(targets, True)
+    count: _Counts = ((2 * _by_site(targets, is_whole[targets.primaries]) >= copies) | (copies < 2)).sum(
+        axis=0
+    )
     return count
 
 

@@ -64,7 +64,7 @@ class BucketQuorums:
             replicas = targets.primaries[view.partition_of(digest_in_bucket(bucket, b""))].tolist()
             self.is_one_group, self.holds_all = True, view.me in replicas
         self.quorum_sizes = routes.widened(quorum_sizes_of(bucket.properties, DEFAULT, targets.n), targets.n)
-        self.replicas = collections.replicas(view, bucket, self.quorum_sizes)
+        self.replicas = collections.replicas(routes, bucket, self.quorum_sizes)
 
 
 class QuorumReplication:
@@ -210,7 +210,7 @@ class QuorumReplication:
     def _other_replicas(self, bucket: Bucket, options: RequestOptions) -> OtherReplicas:
         if options is DEFAULT:
             return self._facts(bucket).replicas
-        return self._collections.replicas(self._batches.view, bucket, self._sizes_for(bucket, options))
+        return self._collections.replicas(self._batches.routes, bucket, self._sizes_for(bucket, options))
 
     def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
         facts = self._facts(bucket)

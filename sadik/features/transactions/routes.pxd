@@ -11,10 +11,10 @@ cdef int _ANY_NODE, _REPLICA, _LENDER, _COORDINATOR, _ONE_NODE
 @cython.final
 cdef class BucketRoutes:
     cdef object properties, routes, name, r
-    cdef bint is_alone, has_sites, is_checked
+    cdef bint is_alone, is_far, is_checked
     cdef int shift, single_need
     cdef dict nodes
-    cdef list waits
+    cdef list waits, is_elsewhere, is_relayed
     cdef Bucket bucket
 
 
@@ -25,7 +25,7 @@ cdef class RouteCache:
     cdef dict _by_bucket
     cdef BucketRoutes _last
 
-    @cython.locals(known=BucketRoutes, partition=int, is_single=bint)
+    @cython.locals(known=BucketRoutes, partition=int, is_single=bint, is_astray=bint)
     cpdef route(self, bucket, key, int need, options, bint is_sent)
     @cython.locals(known=BucketRoutes)
     cpdef coordinator(self, bucket, key)

@@ -36,20 +36,26 @@ class BucketRoutes:
         nodes: By partition and need, the nodes that are chosen so far.
         waits: By partition, whether updates must wait; empty if none must.
         single_need: The least need for which all nodes choose the same coordinator.
+        is_far: A key's coordinator may be in another site than its nearest replica.
+        is_elsewhere, is_relayed: By partition, whether this node is no primary in a site that serves it, and
+            ``Serving.is_relayed``. Both are empty in a cluster with one site.
     """
 
     def __init__(self, bucket: Bucket, routes: Routes) -> None:
-        view = routes.view
+        view, scope, serving = routes.view, routes.of(bucket), routes.serving(bucket)
         self.bucket, self.properties, self.routes = bucket, bucket.properties, routes
         self.name, self.r = bucket.name, bucket.properties.r
-        self.is_alone, self.has_sites, self.is_checked = (
-            view.alone,
-            len(view.site_names) > 1,
-            routes.is_checked,
-        )
+        self.is_alone, self.is_checked = view.alone, routes.is_checked
+        self.is_far = serving is not None and serving.sites is None
+        self.is_elsewhere: list[bool] = []
+        self.is_relayed: list[bool] = []
+        if serving is not None:
+            is_primary = (view.targets(bucket.properties.n, bucket.name).primaries == view.me).any(axis=1)
+            self.is_elsewhere = (~is_primary | (serving.sites is not None and serving.sites != 0)).tolist()
+            self.is_relayed = serving.is_relayed.tolist()
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
-        may_wait = bool(routes.earlier or routes.is_leaving or routes.choice.missing or routes.indirect)
+        may_wait = bool(scope.earlier or scope.is_leaving or scope.choice.missing or scope.indirect)
         self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 
@@ -67,15 +73,26 @@ class RouteCache:
         self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
     ) -> NodeId | None:
         """The node that runs a command on a key (``Replication.route``), from the cache if possible."""
-        if need <= _ANY_NODE:
+        if need < _ANY_NODE or (need == _ANY_NODE and not self._batches.has_sites):
             return None
-        known = self._routes_of(bucket)
+        known, is_astray = self._routes_of(bucket), False
+        if known.is_elsewhere:
+            partition = _partition_of(known, key)
+            is_astray = known.is_elsewhere[partition]
+            if known.is_relayed[partition]:
+                need = max(need, known.single_need)
+            elif is_astray and not known.is_far:
+                need = max(need, _REPLICA)
         is_single = need >= known.single_need
-        # Only an update is forwarded again. It goes to an earlier primary, or by a later view, so it never
-        # runs in a circle.
-        if known.is_alone or (is_sent and not (is_single and known.is_checked)):
+        # A command is forwarded again only to the site that serves it, or if it is an update. It goes to an
+        # earlier site or primary, or by a later view, so it never runs in a circle.
+        if (
+            known.is_alone
+            or need == _ANY_NODE
+            or (is_sent and not ((is_single or is_astray) and known.is_checked))
+        ):
             return None
-        if need == _LENDER and (known.has_sites or (options.r or known.r) == 1):
+        if need == _LENDER and (known.is_far or (options.r or known.r) == 1):
             # These readers want no hop to another node, which may be far away.
             need = _REPLICA
         partition = _partition_of(known, key)

@@ -2,7 +2,7 @@
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint64_t
 
-from replica_sets cimport Replies, Sites
+from replica_sets cimport Local, Replies, Sites
 from sadik.kernels.native.batch cimport Batch
 from updated_keys cimport Updated
 
@@ -28,10 +28,13 @@ cdef class Table:
     cdef uint16_t* next_primaries   # (partitions, next_n); NULL where writes reach no second replica set
     cdef uint16_t* next_reachable
     cdef uint16_t* updaters         # (partitions,); NULL where any coordinator may update a key
+    cdef Local* local               # (partitions,); NULL where a local quorum is a majority
+    cdef Local* next_local
     cdef bint forwards_updates, checks_updaters
     cdef Sites sites
 
     cdef int take_sites(self, source) except -1
+    cdef Local* take_local(self, source, str name) except NULL
     cdef int check(self, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n) except -1
     cdef uint16_t* take(self, source, Py_ssize_t width, str name) except NULL
     cdef inline Py_ssize_t partition(self, const uint8_t* digest) noexcept nogil
@@ -65,7 +68,7 @@ cdef class Tally:
         bint are_updates, int next_w=*, int next_pw=*,
     ) except -1
     cpdef list ask(self, bint pending=*)
-    cdef inline uint64_t with_site(self, uint64_t sets, Table table, int owner, int node) noexcept
+    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node) noexcept
     cdef int add(
         self, int32_t* slots, int nodes, int what, int node, int owner, uint64_t sets, Py_ssize_t i
     ) except -1

@@ -1,8 +1,8 @@
 """Quorums of a batch: routes each operation to its nodes, counts their replies, and decides it.
 
 Each operation counts its replies for several *replica sets*: all asked nodes, and the primaries among them. A
-moving partition adds these two sets for its next replicas. A quorum of sites adds sets for each site. An
-operation is decided when each set has its quorum, or when one set can no longer reach it.
+moving partition adds these two sets for its next replicas. A local quorum adds its voters, and ``EACH`` adds
+every site. An operation is decided when each set has its quorum, or when one set can no longer reach it.
 """
 
 from typing import Final
@@ -53,7 +53,7 @@ FAR: Final[int]
 UPDATED: Final[int]
 """This node coordinates some writes that only the node in ``updaters`` may coordinate."""
 
-# Replica sets, as bits. Behind them come two for each site: its copies, and its next ones.
+# Replica sets, as bits. Pairs of current and next replicas follow: the local voters, and then each site.
 ALL: Final[int]
 PRIMARIES: Final[int]
 NEXT: Final[int]
@@ -61,7 +61,7 @@ NEXT_PRIMARIES: Final[int]
 
 # Quorums of sites, in the place of a number of replies.
 LOCAL: Final[int]
-"""A majority of the copies in the coordinator's site."""
+"""The quorum that ``Table`` has in ``local``."""
 EACH: Final[int]
 """A majority of the copies in every site that has some."""
 SITES_MAX: Final[int]
@@ -83,6 +83,8 @@ class Table:
             0xffff holds the partition's updates back. None: ``coordinators``.
         forwards_updates: All nodes know updates (``batch.UPDATES``).
         checks_updaters: A forwarded update is held back unless this node is in ``updaters``.
+        local, next_local: uint16, (partitions, 2): a bit for each place whose reply counts for ``LOCAL``, and
+            the replies needed. None: a majority of all replicas.
     Raises:
         ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.
     """
@@ -103,6 +105,8 @@ class Table:
         updaters: Buffer | None = None,
         forwards_updates: bool = True,
         checks_updaters: bool = False,
+        local: Buffer | None = None,
+        next_local: Buffer | None = None,
     ) -> None: ...
 
 class Tally:
@@ -141,7 +145,8 @@ class Tally:
         a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
         status AGAIN if no primary can take them in a batch. So do all on a key whose update is held back.
 
-        While most primaries of an updated key are up, only they count for a majority.
+        While most primaries of an updated key are up, only they count for a majority. With several sites that
+        holds for every key.
 
         Args:
             are_updates: All operations belong to updates, whatever their kinds.

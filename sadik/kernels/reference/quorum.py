@@ -38,8 +38,10 @@ SITES_MAX = 28
 
 _NOBODY: Final = 0xFFFF
 _N_MAX: Final = 16
-_BASE_SETS: Final = 4
-"""The number of basic replica sets. Two more follow for each site: its current and its next replicas."""
+_LOCAL_SET: Final = 4
+"""The number of the replica set with the voters of a local quorum. That of the next voters follows."""
+_SITE_SETS: Final = 6
+"""From this number on, each site has two replica sets: its current and its next replicas."""
 _NO_NODES: Final[tuple[list[int], list[int]]] = [], []
 
 
@@ -60,6 +62,8 @@ class Table:
         updaters: Buffer | None = None,
         forwards_updates: bool = True,
         checks_updaters: bool = False,
+        local: Buffer | None = None,
+        next_local: Buffer | None = None,
     ) -> None:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
@@ -75,9 +79,25 @@ class Table:
             if next_primaries is None or next_reachable is None:
                 raise TypeError("the next replicas are missing")
             self.next_replicas = self._pairs(next_primaries, next_reachable, next_n)
+        self.local = [self._local_quorums(one) for one in (local, next_local)]
         self.site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
         if len(self.site) < nodes or max(self.site, default=0) >= SITES_MAX:
             raise ValueError(f"sites are numbered below {SITES_MAX}, one for each of {nodes} nodes")
+
+    def _local_quorums(self, source: Buffer | None) -> list[tuple[int, int]]:
+        """The voters of each partition as bits, and the replies needed."""
+        if source is None:
+            return []
+        found = numbers(source, "H")[: 2 << self.partition_bits]
+        if len(found) < 2 << self.partition_bits or max(found[1::2]) > _N_MAX:
+            raise ValueError("each partition needs a local quorum of 0 to 16")
+        return list(zip(found[::2], found[1::2], strict=True))
+
+    def voters(self, following: int, partition: int) -> list[tuple[int, int]]:
+        """The owner and the asked node of each place that counts in a local quorum."""
+        bits = self.local[following][partition][0] if self.local[following] else 0
+        pairs = zip(*(self.next_replicas if following else self.replicas)[partition], strict=True)
+        return [pair for place, pair in enumerate(pairs) if bits >> place & 1]
 
     def _pairs(self, primaries: Buffer, reachable: Buffer, n: int) -> list[tuple[list[int], list[int]]]:
         """The primaries of each partition, and the nodes that are asked for them."""
@@ -106,7 +126,7 @@ class _Count:
 
     def __init__(self, run: int) -> None:
         self.run = run
-        count = _BASE_SETS + 2 * SITES_MAX
+        count = _SITE_SETS + 2 * SITES_MAX
         self.need, self.got, self.hope = [0] * count, [0] * count, [0] * count
         self.waits = self.decided = False
 
@@ -122,7 +142,8 @@ class Tally:
         self._updated: set[int] = set()
         self._asking: set[int] = set()
         self._held: set[int] = set()
-        self._asked = self._by_site = self._knows_enough = self._is_forwarded = False
+        self._asked = self._knows_enough = self._is_forwarded = False
+        self._least_quorum = 0
         self._counts: list[_Count] = []
         # Operations of each run that are not decided.
         self._left: list[int] = []
@@ -157,7 +178,7 @@ class Tally:
         self._held |= {mark_of(batch.digest(i)) for i in range(first, stop) if self._is_held(i, table)}
         self._knows_enough = source == ASKED
         self._tables.append((first, stop, table))
-        self._by_site |= min(r, w, next_w) < 0
+        self._least_quorum = min(self._least_quorum, r, w, next_w)
         for i in range(first, stop):
             if batch.places[i] == END:
                 continue
@@ -172,10 +193,10 @@ class Tally:
             need, partition = self._counts[i].need, table.partition(batch.digest(i))
             coordinator = self._coordinator_of(i, table)
             if coordinator != _NOBODY:
-                _set_needs(need, 0, table, partition, coordinator, *((w, pw) if write else (r, pr)))
+                _set_needs(need, 0, table, partition, *((w, pw) if write else (r, pr)))
                 if write and table.next_n:
-                    _set_needs(need, 1, table, partition, coordinator, next_w, next_pw)
-                if updates:
+                    _set_needs(need, 1, table, partition, next_w, next_pw)
+                if updates or any(table.site):
                     _need_primaries(need, 0, *table.replicas[partition])
                     _need_primaries(need, 1, *table.next_replicas[partition])
             place, bit = _place(table, partition, coordinator, need, source)
@@ -191,7 +212,7 @@ class Tally:
             found |= bit | UPDATED * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
-            elif max(table.site) and _farthest_asked(need, table, *table.replicas[partition]):
+            elif _farthest_asked(need, 0, table, partition):
                 found |= FAR
         return found
 
@@ -256,14 +277,14 @@ class Tally:
                 own |= NEXT | NEXT_PRIMARIES * (is_primary and me in next_owners)
             mine = [owner for owner, node in zip(owners, asked, strict=True) if node == me]
             copy = min(mine, key=lambda owner: (owner != me, table.site[owner] != table.site[me]), default=me)
-            own = self._with_site(own, table, copy, me)
+            own = self._with_site(own, table, partition, copy, me)
             if write and pending:
                 shares.append((DISK, table.nodes, -1, own))
             else:
                 _count(count.got, own, 1)
         now = list(zip(owners, asked, strict=True))
         following = list(zip(next_owners, next_asked, strict=True))
-        farthest = SITES_MAX if write else _farthest_asked(count.need, table, owners, asked)
+        farthest = SITES_MAX if write else _farthest_asked(count.need, 0, table, partition)
         for owner, node in now:
             sets = ALL | NEXT * ((owner, node) in following)
             if node == me:
@@ -273,7 +294,7 @@ class Tally:
                     shares.append((MISSING, owner, -1, 0))
                 continue
             is_primary = node == owner
-            sets = self._with_site(sets | (sets << 1) * is_primary, table, owner, node)
+            sets = self._with_site(sets | (sets << 1) * is_primary, table, partition, owner, node)
             what = READ if table.site[node] <= farthest else SPARE
             if not is_primary and what == READ:
                 live = sum(one == other != _NOBODY for one, other in now)
@@ -289,17 +310,20 @@ class Tally:
                 if (owner, _NOBODY) not in now:
                     shares.append((MISSING, owner, -1, 0))
             elif node == owner:
-                shares.append((WRITE, node, -1, self._with_site(NEXT | NEXT_PRIMARIES, table, owner, node)))
+                sets = self._with_site(NEXT | NEXT_PRIMARIES, table, partition, owner, node)
+                shares.append((WRITE, node, -1, sets))
             else:
-                shares.append((HINT, node, owner, self._with_site(NEXT, table, owner, node)))
+                shares.append((HINT, node, owner, self._with_site(NEXT, table, partition, owner, node)))
         return shares
 
-    def _with_site(self, sets: int, table: Table, owner: int, node: int) -> int:
-        """Add the site's replica set to ``sets``, if the answering node and the owner share a site."""
-        if not self._by_site or table.site[node] != table.site[owner]:
-            return sets
-        first = _BASE_SETS + 2 * table.site[node]
-        return sets | (sets & ALL > 0) << first | (sets & NEXT > 0) << first + 1
+    def _with_site(self, sets: int, table: Table, partition: int, owner: int, node: int) -> int:
+        """Add the replica sets of ``LOCAL`` and ``EACH`` in which a node's reply for an owner counts."""
+        for following, bit in enumerate((ALL, NEXT)):
+            if sets & bit and self._least_quorum < 0:
+                sets |= ((owner, node) in table.voters(following, partition)) << _LOCAL_SET + following
+                if self._least_quorum == EACH and table.site[node] == table.site[owner]:
+                    sets |= 1 << _SITE_SETS + 2 * table.site[node] + following
+        return sets
 
     def settle(self, index: Buffer, sets: int, good: Buffer | None = None) -> list[int]:
         chosen = numbers(index, "i")
@@ -379,26 +403,18 @@ def _is_update(batch: Batch, i: int) -> bool:
 
 
 def _set_needs(
-    need: list[int],
-    following: int,
-    table: Table,
-    partition: int,
-    coordinator: int,
-    wanted: int,
-    primaries: int,
+    need: list[int], following: int, table: Table, partition: int, wanted: int, primaries: int
 ) -> None:
     """Record the quorum needed from the current replicas, or from the ``following`` ones."""
-    need[2 * following : 2 * following + 2] = max(wanted, 0), primaries
     owners, _ = (table.next_replicas if following else table.replicas)[partition]
-    copies = Counter(table.site[owner] for owner in owners if owner != _NOBODY)
-    home = table.site[coordinator]
-    if wanted < 0:
-        for site in {home} if wanted == LOCAL else {home, *copies}:
-            if copies[site]:
-                need[_BASE_SETS + 2 * site + following] = copies[site] // 2 + 1
-            else:
-                # This node is a fallback for replicas in other sites.
-                need[2 * following] = 1
+    if wanted == LOCAL and not table.local[following]:
+        wanted = len(owners) // 2 + 1
+    need[2 * following : 2 * following + 2] = max(wanted, 0), primaries
+    if wanted == LOCAL:
+        need[_LOCAL_SET + following] = table.local[following][partition][1]
+    elif wanted == EACH:
+        for site, copies in Counter(table.site[owner] for owner in owners if owner != _NOBODY).items():
+            need[_SITE_SETS + 2 * site + following] = copies // 2 + 1
 
 
 def _need_primaries(need: list[int], following: int, owners: list[int], asked: list[int]) -> None:
@@ -412,38 +428,34 @@ def _need_primaries(need: list[int], following: int, owners: list[int], asked: l
         need[2 * following + 1] = max(need[2 * following + 1], min(need[2 * following], majority))
 
 
-def _farthest_asked(need: list[int], table: Table, owners: list[int], asked: list[int]) -> int:
-    """The farthest site that an operation must ask to reach its quorum."""
-    if need[1]:
-        return SITES_MAX
-    sites = need[_BASE_SETS::2]
-    if any(sites):
-        return max(site for site, wanted in enumerate(sites) if wanted)
-    primaries = [node for node, owner in zip(asked, owners, strict=True) if node == owner != _NOBODY]
-    counted = primaries if need[0] <= len(primaries) else asked
-    live = sorted(table.site[node] for node in counted if node != _NOBODY)
-    return ([0, *live])[need[0]] if need[0] <= len(live) else SITES_MAX
-
-
-def _is_short(table: Table, replicas: tuple[list[int], list[int]], need: list[int], following: int) -> bool:
-    """Whether a replica set cannot give so many replies now."""
-    owners, asked = replicas
-    live = [(node, owner) for node, owner in zip(asked, owners, strict=True) if node != _NOBODY]
-    primaries = [node for node, owner in live if node == owner]
-    local = Counter(table.site[node] for node, owner in live if table.site[node] == table.site[owner])
-    return (
-        len(live) < need[2 * following]
-        or len(primaries) < need[2 * following + 1]
-        or any(local[site] < wanted for site, wanted in enumerate(need[_BASE_SETS + following :: 2]))
-    )
+def _farthest_asked(need: list[int], following: int, table: Table, partition: int) -> int:
+    """The farthest site that an operation must ask for its quorum; ``SITES_MAX`` if it cannot get one now."""
+    owners, asked = (table.next_replicas if following else table.replicas)[partition]
+    live = [(owner, node) for owner, node in zip(owners, asked, strict=True) if node != _NOBODY]
+    primaries = [node for owner, node in live if node == owner]
+    wanted = need[2 * following]
+    groups = [
+        (wanted, primaries if wanted <= len(primaries) else [node for _, node in live]),
+        (need[2 * following + 1], primaries),
+        (need[_LOCAL_SET + following], [node for _, node in table.voters(following, partition)]),
+    ]
+    for site, count in enumerate(need[_SITE_SETS + following :: 2]):
+        if count:
+            there = [node for owner, node in live if table.site[owner] == table.site[node] == site]
+            groups.append((count, there))
+    farthest = 0
+    for count, nodes in groups:
+        sites = [0, *sorted(table.site[node] for node in nodes if node != _NOBODY)]
+        farthest = max(farthest, sites[count] if count < len(sites) else SITES_MAX)
+    return farthest
 
 
 def _place(table: Table, partition: int, coordinator: int, need: list[int], source: int) -> tuple[int, int]:
     """An operation's place, and the bit that ``route`` gives for it."""
     owners, asked = table.replicas[partition]
-    if coordinator == _NOBODY or _is_short(table, (owners, asked), need, 0):
-        return END, SHORT
-    if _is_short(table, table.next_replicas[partition], need, 1):
+    if coordinator == _NOBODY or SITES_MAX in [
+        _farthest_asked(need, one, table, partition) for one in (0, 1)
+    ]:
         return END, SHORT
     if source == READER:
         return (HERE if table.me in owners + asked else HERE_BLIND), 0

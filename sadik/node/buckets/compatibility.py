@@ -8,9 +8,11 @@ from sadik.node.buckets.registry import BucketRegistry
 
 def level_needed(buckets: BucketRegistry) -> int:
     """The feature level of nodes that can read the properties of all buckets."""
+    kinds = buckets.kinds()
+    if any(kind.home for kind in kinds):
+        return levels.HOMES
     if buckets.with_generation:
         return levels.GENERATIONS
-    kinds = buckets.kinds()
     if any(kind.eviction for kind in kinds):
         return levels.EVICTION_POLICIES
     if any(kind.evict for kind in kinds):

@@ -7,7 +7,8 @@ from typing import Final, Literal
 import msgspec
 
 from sadik.errors import InvalidRequest
-from sadik.members.copies import Copies, check_copies, count_of
+from sadik.members.copies import Copies, check_copies, count_of, sites_of
+from sadik.members.layout_node import LABEL
 from sadik.node.buckets.quorum_names import Quorum
 
 SIBLINGS_CEILING: Final = 64
@@ -57,6 +58,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
         evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``features/caches``);
             true, or not there. It also drops keys when a node's memory is nearly full.
         eviction: The keys that ``evict`` drops, as in ``maxmemory-policy`` of Redis. Not there: allkeys-lru.
+        home: The site whose replicas run all commands, as long as one of them is up.
     """
 
     n: Copies = 3
@@ -78,6 +80,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     resolver: str | msgspec.UnsetType | None = msgspec.UNSET
     evict: bool | msgspec.UnsetType = msgspec.UNSET
     eviction: Policy | msgspec.UnsetType | None = msgspec.UNSET
+    home: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
 def policy_of(properties: BucketProperties) -> str:
@@ -92,11 +95,14 @@ def keeps_some_keys(properties: BucketProperties) -> bool:
 def are_updates_anywhere(properties: BucketProperties) -> bool:
     """Return True if each replica of a key may coordinate its updates.
 
-    A bucket whose writes wait only for the near site needs this. Its reads would otherwise miss updates that
-    another site has coordinated. A ``volatile`` policy overrides ``updates=anywhere``, because a key's
-    coordinator orders its eviction and a PERSIST.
+    A ``volatile`` policy overrides that, because a key's coordinator orders its eviction and a PERSIST.
     """
-    return properties.w == "local" or (properties.updates == "anywhere" and not keeps_some_keys(properties))
+    return properties.updates == "anywhere" and not keeps_some_keys(properties)
+
+
+def has_several_coordinators(properties: BucketProperties) -> bool:
+    """Return True if two nodes of a healthy cluster may update one key at the same time."""
+    return are_updates_anywhere(properties) or (properties.w == "local" and not properties.home)
 
 
 def check_properties(properties: BucketProperties) -> None:
@@ -118,6 +124,11 @@ def check_properties(properties: BucketProperties) -> None:
         raise InvalidRequest(f"partition must be the number of a partition, not {properties.partition}")
     if properties.updates == "one" and properties.w == "local":
         raise InvalidRequest("updates=one does not go with w=local, because each site coordinates its own")
+    if isinstance(properties.home, str):
+        if not LABEL.fullmatch(properties.home):
+            raise InvalidRequest(f"home must be the name of one site, not {properties.home[:80]!r}")
+        if isinstance(properties.n, str) and properties.home not in sites_of(properties.n):
+            raise InvalidRequest(f"home={properties.home} needs a replica there, but n is {properties.n}")
     if isinstance(properties.resolver, str):
         if not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:
             raise InvalidRequest(f"resolver must be a name of 1 to {_NAME_CHARACTERS_MAX} characters")

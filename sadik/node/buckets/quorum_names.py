@@ -1,8 +1,7 @@
 """The names of quorums: a number of replies, ``local`` or ``each``.
 
-``local`` is a majority of the replicas in the coordinator's site. That is the site of the client's node while
-a replica there is up, and otherwise the nearest site with one. ``each`` is a majority in every site that has
-replicas.
+``local`` is a majority of the replicas in the site that serves the key (``selection.local_quorums``).
+``each`` is a majority in every site that has replicas.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
-from sadik.members.copies import Copies, count_of
+from sadik.members.copies import Copies, count_of, sites_of
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.facts import (
@@ -60,7 +60,7 @@ BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
 _STICKY: Final = ("slots", "consistent", "together")
-_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "evict", *_STICKY)
+_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "evict", "home", *_STICKY)
 _WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 
@@ -360,7 +360,7 @@ class BucketRegistry:
         return [one.space | part for one in copies for part in (0, ELEMENTS)]
 
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
-        """Set a bucket's N, as of the layout with this mark. Quorums above the new N are reset.
+        """Set a bucket's N, as of the layout with this mark. Quorums and a home beyond it are reset.
 
         Raises:
             StorageError: It cannot be recorded.
@@ -372,6 +372,8 @@ class BucketRegistry:
         most = count_of(n)
         beyond = dict.fromkeys(it for it, one in quorums.items() if isinstance(one, int) and one > most)
         properties = msgspec.structs.replace(bucket.properties, n=n, **beyond)
+        if isinstance(n, str) and properties.home not in sites_of(n):
+            properties = msgspec.structs.replace(properties, home=msgspec.UNSET)
         self.update(bucket, properties=properties, resized=mark)
 
     def update(self, bucket: Bucket, **facts: Any) -> int:

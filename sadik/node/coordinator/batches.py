@@ -83,7 +83,7 @@ class Batches:
         view: The layout and who is up.
         routes: The coordinators in that view.
         layout_mark: ``Layout.mark`` of that view.
-        is_alone, tag, has_earlier: ``View.alone``, ``Routes.tag`` and ``Routes.earlier``, for each request.
+        is_alone, tag, has_earlier: Copies from the view and the routes, for each request.
         has_others, has_sites: Batches may wait for other nodes, and for other sites.
         touched: The keys that were used since a takeover.
         awake_until_ns: A later time shows that the event loop has stood still since its last tick.
@@ -179,7 +179,7 @@ class Batches:
         """The layout, who is up, or a coordinator has changed."""
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
-        self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, bool(routes.earlier)
+        self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, routes.has_earlier
         self._has_replicas = len(self.view.nodes) > 1
         self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.
@@ -311,7 +311,9 @@ class Batches:
         if found & _UPDATED:
             flight.routes = self.routes
         if found & _REFUSED:
-            refused = refusals.set_refusal_errors(flight.batch, self.view, options, self.health)
+            refused = refusals.set_refusal_errors(
+                flight.batch, self.routes, options, self.health, source == _CLIENT
+            )
             self._instruments.refused.value += refused
         return found
 
@@ -323,7 +325,7 @@ class Batches:
         then = quorum_sizes_of(properties, options, (targets.also or targets).n)
         rules = (self.routes.table(bucket, forwards_updates=self.forwards_updates), *now, then.w, then.pw)
         # Of two buckets with the same properties one may be changing its N, or its coordinators.
-        if options is None and not (self.view.layout.resized or self.routes.earlier):
+        if options is None and not (self.view.layout.resized or self.has_earlier):
             self._last_rules = properties, rules
         return rules
 

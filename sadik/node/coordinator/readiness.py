@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import numpy as np
-
-from sadik.members.view import NOBODY
-from sadik.node.buckets.registry import BucketProperties
+from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.quorums import selection
+from sadik.node.quorums.sizes import quorum_sizes_of
 
 
 class Readiness:
     """Checks that a started node reaches its quorums. ``is_open`` holds from the start to the stop."""
 
-    def __init__(self, batches: Batches) -> None:
-        self._batches = batches
+    def __init__(self, batches: Batches, buckets: BucketRegistry) -> None:
+        self._batches, self._buckets = batches, buckets
         self.is_open = self._was_ready = False
 
     @property
@@ -25,8 +23,8 @@ class Readiness:
     def ready(self) -> bool:
         """Return True if this node serves clients as well as any other node.
 
-        The default quorums must be reachable for every key. A degraded node is not ready while a healthy one
-        is up.
+        The default quorums must be reachable for every key, or else those of a bucket with ``local`` quorums.
+        A degraded node is not ready while a healthy one is up.
         """
         troubled, view = self._batches.health.troubled, self._batches.view
         is_worse = bool(self.trouble) and any(
@@ -38,14 +36,24 @@ class Readiness:
     def _has_quorums(self) -> bool:
         if not self.is_open:
             return False
-        targets = self._batches.view.targets(BucketProperties().n)
-        return targets.n > 0 and all(
-            int(np.min((selection.reachable(one) != NOBODY).sum(axis=1))) >= one.n // 2 + 1
-            for one in (targets, targets.also)
-            if one
+        if self.serves(BucketProperties()):
+            return True
+        # A local quorum may need no link, so a node that starts first waits for news from the other sites.
+        site = self._batches.routes.site
+        if site is None or self._batches.node in site.choice.unfit:
+            return False
+        return any(self.serves(kind) for kind in self._buckets.kinds() if kind.r == kind.w == "local")
+
+    def serves(self, properties: BucketProperties) -> bool:
+        """Return True if enough replicas or fallbacks are up for all keys of such a bucket."""
+        targets = self._batches.view.targets(properties.n)
+        return targets.n > 0 and not any(
+            selection.lacks_quorum(side, need).any()
+            for side in filter(None, (targets, targets.also))
+            for need in {*quorum_sizes_of(properties, None, side.n)[:2]}
         )
 
     def was_ready(self) -> bool:
-        """Return True once the default quorums have been reachable. Later, a missed quorum is an error."""
+        """Return True once those quorums have been reachable. Later, a missed quorum is an error."""
         self._was_ready = self._was_ready or self._has_quorums()
         return self._was_ready

@@ -39,6 +39,8 @@ _REPLICA_SETS: Final = {
     quorum.PRIMARIES: "primaries",
     quorum.NEXT: "next replicas",
     quorum.NEXT_PRIMARIES: "next primaries",
+    quorum.NEXT_PRIMARIES << 1: "local replicas",
+    quorum.NEXT_PRIMARIES << 2: "next local replicas",
 }
 _REFUSAL_REASONS: Final = {
     replica.INVALID: "took the version set for invalid",
@@ -139,30 +141,37 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
 
 
 def set_refusal_errors(
-    batch: columns.Batch, view: View, options: RequestOptions | None, health: NodeHealth
+    batch: columns.Batch,
+    routes: Routes,
+    options: RequestOptions | None,
+    health: NodeHealth,
+    is_of_clients: bool,
 ) -> int:
-    """Set the errors of the operations that routing has refused, and return their number."""
-    trouble = health.trouble
+    """Set the errors of the operations that routing has refused, and return their number.
+
+    A client's operation that needs a relay is left to the command handlers instead.
+    """
+    trouble, view = health.trouble, routes.view
     refused = 0
     for span in batch.spans:
         bucket = span.bucket
-        targets = view.targets(bucket.properties.n, bucket.name)
+        targets, serving = view.targets(bucket.properties.n, bucket.name), routes.serving(bucket)
         # Writes must reach the next replicas, too.
         replicas = [
-            (one, quorum_sizes_of(bucket.properties, options, one.n))
-            for one in (targets, targets.also)
+            (one, quorum_sizes_of(bucket.properties, options, one.n), serving and serving.quorums[side])
+            for side, one in enumerate((targets, targets.also))
             if one
         ]
         for index in range(span.first, span.stop):
             if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
-            refused += 1
             partition = view.partition_of(batch.digest(index))
+            if is_of_clients and serving and serving.is_relayed[partition]:
+                batch.status[index] = columns.AGAIN
+                continue
+            refused += 1
             write = bool(batch.kinds[index] & columns.WRITES)
-            found = (
-                _shortage(one, partition, view, quorum_sizes, write=write)
-                for one, quorum_sizes in replicas[: 1 + write]
-            )
+            found = (_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write])
             batch.errors[index] = next(filter(None, found), None) or (
                 trouble
                 if trouble is not None and view.me in targets.primaries[partition]
@@ -175,15 +184,22 @@ def set_refusal_errors(
 
 
 def _shortage(
-    targets: Targets, partition: int, view: View, quorum_sizes: QuorumSizes, *, write: bool
+    targets: Targets,
+    quorum_sizes: QuorumSizes,
+    local: selection.LocalQuorums | None,
+    partition: int,
+    view: View,
+    *,
+    write: bool,
 ) -> QuorumMissed | None:
     """The error of an operation that lacks replicas; None if there are enough."""
     primaries, asked = targets.primaries[partition].tolist(), selection.reachable(targets)[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
-    if need < 0:
-        if (short := _shortage_of_site(targets, partition, view, need)) is not None:
-            return short
-        need = 1
+    if need == quorum.LOCAL:
+        need = targets.n // 2 + 1 if local is None else int(local.needs[partition])
+    elif need == quorum.EACH and (short := _shortage_of_site(targets, partition, view)) is not None:
+        return short
+    need = max(need, 1)
     live = sum(number != NOBODY for number in asked)
     own = sum(number == fallback != NOBODY for number, fallback in zip(primaries, asked, strict=True))
     if live and live >= need and own >= need_primary:
@@ -200,7 +216,7 @@ def _shortage(
     return QuorumMissed(text, required=need, received=0, reasons=reasons)
 
 
-def _shortage_of_site(targets: Targets, partition: int, view: View, need: int) -> QuorumMissed | None:
+def _shortage_of_site(targets: Targets, partition: int, view: View) -> QuorumMissed | None:
     """The error of an operation that lacks replicas in a site; None if there are enough."""
     pairs = list(
         zip(
@@ -213,9 +229,7 @@ def _shortage_of_site(targets: Targets, partition: int, view: View, need: int) -
     live = Counter(
         view.sites[owner] for owner, node in pairs if node != NOBODY and view.sites[node] == view.sites[owner]
     )
-    coordinator = int(selection.coordinators(targets)[partition])
-    named = {view.sites[coordinator]} if need == quorum.LOCAL and coordinator != NOBODY else copies
-    for site in sorted(named):
+    for site in sorted(copies):
         wanted = copies[site] // 2 + 1
         if live[site] < wanted:
             text = f"{live[site]} of {wanted} replicas in site {view.site_names[site]} can be reached"
@@ -243,10 +257,9 @@ def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: 
         if batch.kinds[i] & columns.WRITES and batch.status[i] == columns.OK
     }
     refused = [i for i in refused if batch.digest(i)[:KEY_DIGEST_BYTES] not in written]
-    view, avoided = routes.view, routes.avoided | {node}
+    view = routes.view
     for span in batch.spans:
-        bucket = span.bucket
-        coordinators = selection.coordinators(view.targets(bucket.properties.n, bucket.name), avoided)
+        coordinators = routes.coordinators(span.bucket, [node])
         for i in refused:
             if span.first <= i < span.stop:
                 number = int(coordinators[view.partition_of(batch.digest(i))])

@@ -4,6 +4,13 @@ Clients act on such answers. A client that gets 1 from INCR sets the expiry, and
 does not hold the lock. So each node sends the updates of a key to its first primary that is not demoted,
 which does them one after the other. In a bucket with ``updates=one`` one node gets the updates of all keys,
 as long as each node holds all keys. ``node/takeover`` keeps that order while the coordinator changes.
+
+In a cluster with several sites, two properties tie all commands on a key to one site:
+
+| bucket | site that serves a key | one order among |
+|---|---|---|
+| ``w=local`` | the client's, or else the nearest with a running primary | the clients of one site |
+| ``home=SITE`` | that site, or else the next by name | all clients |
 """
 
 from __future__ import annotations
@@ -16,7 +23,7 @@ import numpy as np
 
 from sadik.causality.context import decode_hint
 from sadik.errors import InvalidRequest
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.kernels import digest, quorum
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.buckets.properties import are_updates_anywhere
@@ -24,24 +31,49 @@ from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import HashedKey
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.quorums.selection import Mask, Numbers, mask_of
+from sadik.node.quorums.selection import Integers, LocalQuorums, Mask, Numbers, mask_of
 from sadik.node.quorums.sizes import QuorumSizes
-
-Mode = Literal["one", "anywhere", "spread"]
 
 _TABLES_MAX: Final = 128
 """Limits the cached tables, because a policy may give a new ranking every millisecond."""
 
 
+class Mode(NamedTuple):
+    """The properties by which a bucket chooses its coordinators. ``is_local`` stands for ``w=local``."""
+
+    updates: Literal["one", "anywhere", "spread"] = "spread"
+    is_local: bool = False
+    home: str = ""
+
+
 def mode_of(bucket: Bucket) -> Mode | None:
-    """The way in which a bucket chooses its coordinators; None if no property asks for a special one."""
-    if bucket.is_exact:
+    """The mode of a bucket; None if no property asks for a special one."""
+    properties = bucket.properties
+    is_local, home, updates = properties.w == "local", properties.home or "", properties.updates
+    if bucket.is_exact or not (is_local or home or updates in ("one", "anywhere")):
         return None
-    if are_updates_anywhere(bucket.properties):
-        return "anywhere"
-    if bucket.properties.updates == "anywhere":
-        return "spread"
-    return "one" if bucket.properties.updates == "one" else None
+    if are_updates_anywhere(properties):
+        return Mode("anywhere", is_local, home)
+    return Mode("one" if updates == "one" else "spread", is_local, home)
+
+
+class Rule(NamedTuple):
+    """A bucket's mode, applied to one view.
+
+    Attributes:
+        leader: The number of the one coordinator of all keys, if there is one.
+        is_anywhere: Any replica may coordinate an update.
+        ranks: The rank of each node's site, if one site serves each key; else empty.
+        is_local: A site keeps serving even if all of its primaries are demoted.
+        has_home: All sites have the same ``ranks``.
+    """
+
+    targets: Targets
+    leader: int | None = None
+    is_anywhere: bool = False
+    ranks: tuple[int, ...] = ()
+    is_local: bool = False
+    has_home: bool = False
 
 
 class Topology(NamedTuple):
@@ -75,6 +107,8 @@ class Choice(NamedTuple):
         passed_over: The nodes that are up, and coordinate only the keys that have no other primary left.
         missing: The nodes that are down, and not demoted yet. Their keys wait.
         modes: The ``mode_of`` each bucket that has one.
+        nearest: The sites by distance, as the nodes of this site have agreed.
+        unfit: The nodes that take no writes, or are catching up. Another site serves if a site has no others.
     """
 
     view: View
@@ -82,37 +116,74 @@ class Choice(NamedTuple):
     missing: frozenset[NodeId] = frozenset()
     modes: Mapping[bytes, Mode] = {}
     topology: Topology = Topology()
+    nearest: tuple[str, ...] = ()
+    unfit: frozenset[NodeId] = frozenset()
 
-    def rule(self, bucket: Bucket) -> tuple[Targets, int | None, bool]:
-        """A bucket's replicas, the number of its one coordinator or None, and whether any replica will do.
-
-        The bucket's name decides which node comes first, so different buckets load different nodes.
-        """
+    def rule(self, bucket: Bucket) -> Rule:
+        """A bucket's name decides which node is its one coordinator, so buckets load different nodes."""
         view, mode = self.view, self.modes.get(bucket.name)
         targets, count = view.targets(bucket.properties.n, bucket.name), len(view.nodes)
-        if mode != "one" or not targets.everywhere:
-            return targets, None, mode == "anywhere"
+        if mode is None:
+            return Rule(targets)
+        rule = Rule(targets, is_anywhere=mode.updates == "anywhere")
+        if len(view.site_names) > 1 and (mode.is_local or mode.home):
+            rule = Rule(
+                targets, None, rule.is_anywhere, self.ranks(mode.home), mode.is_local, bool(mode.home)
+            )
+        if mode.updates != "one" or not targets.everywhere:
+            return rule
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
         order = np.array([[(first + step) % count for step in range(count)]], dtype=np.uint16)
-        leader = int(self._best(order, np.array([NOBODY], dtype=np.uint16))[0])
-        return targets, None if leader == NOBODY else leader, False
+        leader = int(self._best(order, rule, np.array([NOBODY], dtype=np.uint16))[0])
+        return rule._replace(leader=None if leader == NOBODY else leader)
 
-    def coordinators(self, targets: Targets, leader: int | None = None) -> Numbers:
+    def ranks(self, home: str = "") -> tuple[int, ...]:
+        """The rank of each node's site: by distance, or else the home and then the others by name."""
+        names = self.view.site_names
+        order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
+        return tuple([order.index(names[site]) for site in self.view.sites])
+
+    def coordinators(self, rule: Rule) -> Numbers:
         """The coordinator of each partition's updates. That is a fallback if no primary is left."""
-        if leader is not None:
-            return np.full_like(selection.coordinators(targets), leader)
-        return self._best(targets.primaries, selection.coordinators(targets))
+        nearest = selection.coordinators(rule.targets)
+        if rule.leader is not None:
+            return np.full_like(nearest, rule.leader)
+        return self._best(rule.targets.primaries, rule, nearest)
 
     def linked(self) -> Choice:
         """The choice among the nodes that this node has links to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
-    def _best(self, primaries: Numbers, otherwise: Numbers) -> Numbers:
-        nodes, topology = self.view.nodes, self.topology
+    def _best(self, candidates: Numbers, rule: Rule, otherwise: Numbers) -> Numbers:
+        if not candidates.size:
+            return otherwise
+        nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
         is_running = np.array(self.view.up, dtype=np.bool_) | mask_of(nodes, self.missing | topology.indirect)
         is_demoted = mask_of(nodes, self.passed_over | topology.demoted)
+        is_eligible = np.ones(candidates.shape, dtype=np.bool_)
+        if rule.is_local:
+            is_unfit = mask_of(nodes, self.unfit)
+            is_eligible = selection.serving_primaries(candidates, ranks, is_running, is_unfit)
+        elif rule.ranks:
+            candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)
         links = topology.links(self.view) if topology.broken else None
-        return selection.update_coordinators(primaries, is_running, is_demoted, links, otherwise)
+        return selection.update_coordinators(
+            candidates, is_eligible, is_running, is_demoted, links, otherwise
+        )
+
+
+class Serving(NamedTuple):
+    """The sites that serve one bucket in a cluster with several sites, by partition.
+
+    Attributes:
+        sites: The site that runs all commands; None if any site does.
+        quorums: The ``local`` quorums of the replicas, and during a move also of the next replicas.
+        is_relayed: Broken links keep this node from a quorum of primaries, so commands go as updates do.
+    """
+
+    sites: Integers | None
+    quorums: list[LocalQuorums]
+    is_relayed: Mask
 
 
 class Updaters(NamedTuple):
@@ -143,8 +214,10 @@ class Routes:
         disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
         epochs: The epoch of each node (``node/takeover/messages.py``).
         tag: A number that is equal at two nodes if they have the same view.
-        refilling: The number of nodes that answer, and have lost their data.
+        refilling: The nodes that answer, and have lost their data.
         unreached: While there are such nodes, the number of nodes that do not answer.
+        site: The routes of buckets with ``w=local``, on which only the nodes of one site agree. None in a
+            cluster with one site.
     """
 
     choice: Choice
@@ -155,8 +228,10 @@ class Routes:
     disagreeing: frozenset[NodeId] = frozenset()
     epochs: Mapping[NodeId, int] = field(default_factory=dict)
     tag: int = 0
-    refilling: int = 0
+    refilling: frozenset[NodeId] = frozenset()
     unreached: int = 0
+    site: Routes | None = None
+    _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
 
@@ -168,40 +243,111 @@ class Routes:
     def indirect(self) -> frozenset[NodeId]:
         return self.choice.topology.indirect
 
+    @property
+    def has_earlier(self) -> bool:
+        """Whether some keys may be changing their coordinator."""
+        return bool(self.earlier or (self.site and self.site.earlier))
+
+    def of(self, bucket: Bucket) -> Routes:
+        """The routes that hold for a bucket: ``site``, or these."""
+        if self.site is None or (mode := self.choice.modes.get(bucket.name)) is None:
+            return self
+        return self.site if mode.is_local else self
+
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
         """Let a read wait for one more replica for each that is being refilled, as far as replicas answer."""
-        if not self.refilling or sizes.r < 0:
+        if not self.refilling or (sizes.r < 0 and len(self.view.site_names) > 1):
             return sizes
-        return sizes._replace(r=max(sizes.r, min(sizes.r + self.refilling, n - self.unreached)))
+        r = sizes.r if sizes.r >= 0 else n // 2 + 1
+        return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
-    def _rules(self, bucket: Bucket) -> tuple[tuple[Targets, int | None, bool], ...]:
+    def _rules(self, bucket: Bucket) -> tuple[Rule, ...]:
         return tuple([one.rule(bucket) for one in (self.choice, *self.earlier)])
+
+    def serving(self, bucket: Bucket) -> Serving | None:
+        """The sites that serve a bucket; None in a cluster with one site."""
+        if len(self.view.site_names) < 2:
+            return None
+        if (routes := self.of(bucket)) is not self:
+            return routes.serving(bucket)
+        key = self.choice.rule(bucket), bucket.properties.r is None
+        if key not in self._serving:
+            self._serving[key] = self._serving_by(*key)
+        return self._serving[key]
+
+    def _serving_by(self, rule: Rule, reads_majority: bool) -> Serving:
+        choice, targets, quorums, sites = self.choice, rule.targets, [], []
+        ranks = (self.site or self).choice.ranks()
+        is_relayed = self._lacks_majority(targets) & (reads_majority and not rule.is_local)
+        for side in filter(None, (targets, targets.also)):
+            if rule.ranks:
+                chosen = choice.coordinators(rule._replace(targets=side))
+            else:
+                chosen = selection.coordinators(side, self.avoided)
+            sites.append(selection.sites_of(side, chosen))
+            quorums.append(local := selection.local_quorums(side, sites[-1], ranks, self.refilling))
+            if rule.is_local:
+                # A sloppy quorum would miss the writes that such a primary takes for other nodes.
+                is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
+                is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
+        if not rule.ranks:
+            return Serving(None, quorums, is_relayed)
+        linked = selection.sites_of(targets, selection.coordinators(targets, sites=sites[0]))
+        return Serving(sites[0], quorums, is_relayed | (linked != sites[0]))
+
+    def local_quorums(self, bucket: Bucket) -> LocalQuorums | None:
+        """The ``local`` quorums of a bucket's reads; None in a cluster with one site."""
+        return None if (serving := self.serving(bucket)) is None else serving.quorums[0]
+
+    def coordinators(
+        self, bucket: Bucket, refusers: Collection[NodeId] = (), ranking: tuple[NodeId, ...] = ()
+    ) -> Numbers:
+        """The coordinators of a bucket's reads and blind writes; NOBODY where they are relayed."""
+        targets, serving = self.view.targets(bucket.properties.n, bucket.name), self.serving(bucket)
+        avoided = self.of(bucket).avoided.union(refusers)
+        if serving is None:
+            return selection.coordinators(targets, avoided, ranking)
+        chosen = selection.coordinators(targets, avoided, ranking, serving.sites)
+        return np.where(serving.is_relayed, np.uint16(NOBODY), chosen)
 
     def updaters(self, bucket: Bucket) -> Updaters:
         """The coordinators of a bucket. One with updates anywhere needs them only to take elements."""
+        if (routes := self.of(bucket)) is not self:
+            return routes.updaters(bucket)
         rules = self._rules(bucket)
         if rules not in self._updaters:
-            view, (targets, leader, is_anywhere) = self.view, rules[0]
-            chosen = self.choice.coordinators(targets, leader)
+            view, rule = self.view, rules[0]
+            chosen = self.choice.coordinators(rule)
             is_kept = np.full(len(chosen), not self.is_leaving)
-            for one, (then, leading, was_anywhere) in zip(self.earlier, rules[1:], strict=True):
-                is_kept &= (one.coordinators(then, leading) == one.view.me) & (was_anywhere <= is_anywhere)
+            for one, then in zip(self.earlier, rules[1:], strict=True):
+                is_alike = then.is_anywhere <= rule.is_anywhere and then.is_local == rule.is_local
+                is_kept &= (one.coordinators(then) == one.view.me) & is_alike
             waits = (chosen == view.me) & ~is_kept
             relays, missing, indirect = np.full_like(chosen, NOBODY), self.choice.missing, self.indirect
             if missing or indirect:
-                for side in (targets, targets.also or targets):
-                    # A quorum with fallbacks would miss the updates that such a primary runs for other nodes.
-                    has_indirect = mask_of(view.nodes, indirect)[side.primaries].any(axis=1)
-                    waits |= (chosen == view.me) & has_indirect & (side.live_primaries <= side.n // 2)
-                for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)):
+                serving = self.serving(bucket) if rule.is_local else None
+                waits |= (chosen == view.me) & (
+                    serving.is_relayed if serving else self._lacks_majority(rule.targets)
+                )
+                # A node of another site would choose its own coordinator.
+                within_site = rule.is_local and not rule.has_home
+                for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)).tolist():
                     links = self.choice.topology.links(view)
-                    relays[chosen == number] = selection.update_relay(targets, links, int(number))
+                    relay = selection.update_relay(rule.targets, links, number, within_site=within_site)
+                    relays[chosen == number] = relay
                 is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | indirect)))
                 waits |= is_unlinked
                 linked = self.choice.linked()
-                chosen = np.where(is_unlinked, linked.coordinators(targets, linked.rule(bucket)[1]), chosen)
+                chosen = np.where(is_unlinked, linked.coordinators(linked.rule(bucket)), chosen)
             self._updaters[rules] = Updaters(chosen, waits, relays)
         return self._updaters[rules]
+
+    def _lacks_majority(self, targets: Targets) -> Mask:
+        """The partitions whose quorum would miss the writes that an unlinked primary takes for others."""
+        is_indirect = mask_of(self.view.nodes, self.indirect)
+        sides = filter(None, (targets, targets.also))
+        needs = [is_indirect[one.primaries].any(axis=1) & (one.live_primaries <= one.n // 2) for one in sides]
+        return needs[0] | needs[-1]
 
     def table(
         self, bucket: Bucket, *, forwards_updates: bool, ranking: tuple[NodeId, ...] = ()
@@ -212,16 +358,18 @@ class Routes:
             forwards_updates: All nodes take updates in a batch.
             ranking: A policy's order of nodes. The table is then for reads only.
         """
+        if (routes := self.of(bucket)) is not self:
+            return routes.table(bucket, forwards_updates=forwards_updates, ranking=ranking)
         rules = self._rules(bucket)
-        key = rules, forwards_updates, ranking
+        key = rules, bucket.properties.r is None, forwards_updates, ranking
         if key not in self._tables:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
-            view, (targets, _, is_anywhere), updaters = self.view, rules[0], None
-            if not (is_anywhere or view.alone):
+            view, targets, updaters = self.view, rules[0].targets, None
+            if not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
-            also = targets.also
+            also, serving = targets.also, self.serving(bucket)
             self._tables[key] = quorum.Table(
                 targets.n,
                 view.me,
@@ -229,7 +377,7 @@ class Routes:
                 view.partition_bits,
                 targets.primaries.tobytes(),
                 selection.reachable(targets).tobytes(),
-                selection.coordinators(targets, self.avoided, ranking).tobytes(),
+                self.coordinators(bucket, ranking=ranking).tobytes(),
                 also.n if also else 0,
                 also.primaries.tobytes() if also else None,
                 selection.reachable(also).tobytes() if also else None,
@@ -237,6 +385,7 @@ class Routes:
                 updaters,
                 forwards_updates,
                 self.is_checked,
+                *[one.packed() for one in (serving.quorums if serving else ())],
             )
         return self._tables[key]
 
@@ -272,8 +421,9 @@ class Routing:
     def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
         """A key's coordinator without ``updates=one``; None for this node, and in other buckets."""
         choice, found = self._routes().choice, self._buckets.get(bucket)
-        targets, leader, _ = choice.rule(found)
-        return None if leader is None else _node_in(choice.view, choice.coordinators(targets), found, key)
+        if (rule := choice.rule(found)).leader is None:
+            return None
+        return _node_in(choice.view, choice.coordinators(rule._replace(leader=None)), found, key)
 
     def holder(
         self, bucket: bytes, key: bytes, context: bytes | None = None, refusers: Collection[NodeId] = ()
@@ -295,13 +445,14 @@ class Routing:
             return None
         partition = view.partition_of(HashedKey.of(found, key).digest)
         targets = view.targets(found.properties.n, bucket)
-        hint = decode_hint(context) if context else None
+        hint, serving = decode_hint(context) if context else None, routes.serving(found)
         number = selection.command_replica(
             targets,
             partition,
             refusers,
-            routes.avoided,
+            routes.of(found).avoided,
             lambda node: hint is not None and node_hint(node) == hint,
+            None if serving is None or serving.sites is None else int(serving.sites[partition]),
         )
         return None if number in (view.me, NOBODY) else view.nodes[number]
 

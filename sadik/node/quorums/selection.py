@@ -8,18 +8,23 @@ a policy's ranking. Nodes are numbered as in the view. A table has one row per p
 | Which node is asked in the place of each primary? | ``reachable`` |
 | Which node coordinates reads and blind writes? | ``coordinators``; for handlers ``command_replica`` |
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
+| Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
+| Which replies make a ``local`` quorum? | ``local_quorums`` |
+| Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
 | Which replica passes writes on within a remote site? | ``by_relay`` |
 | Which replica represents its site in anti-entropy? | ``is_first_of_site`` |
 | Which node lists a partition, or sends a copy of it? | ``listers``, ``copy_sources`` |
+| Which replica brings a partition to a site that lacks it? | ``first_at_new_site`` |
 
-The ``quorum`` kernel applies the first three to each operation of a batch.
+The ``quorum`` kernel applies these tables to each operation of a batch.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import numpy as np
@@ -32,6 +37,11 @@ from sadik.members.view import NOBODY, Targets
 
 Numbers = npt.NDArray[np.uint16]
 Mask = npt.NDArray[np.bool_]
+Integers = npt.NDArray[np.int64]
+
+_Site = TypeVar("_Site", int, str)
+_LAST: Final = 1 << 20
+"""A cost above the rank of any site."""
 
 Share = tuple[int, int, int, int, bytes]
 """The operations of a batch for one node (``quorum.Tally.ask``)."""
@@ -44,6 +54,11 @@ _coordinators: WeakKeyDictionary[Targets, Numbers] = WeakKeyDictionary()
 
 def mask_of(nodes: Sequence[NodeId], subset: Collection[NodeId]) -> Mask:
     return np.array([node in subset for node in nodes], dtype=np.bool_)
+
+
+def sites_of(targets: Targets, numbers: Numbers) -> Integers:
+    """Return the site of each node in a table; -1 for NOBODY."""
+    return np.array([*targets.sites, -1], dtype=np.int64)[np.minimum(numbers, len(targets.sites))]
 
 
 # Primaries and fallbacks.
@@ -66,9 +81,7 @@ def reachable(targets: Targets) -> Order:
     return table
 
 
-def _assign_fallbacks(
-    table: Order, order: Order, live: Mask, site_of: npt.NDArray[np.int64], me: int
-) -> None:
+def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers, me: int) -> None:
     """Replace the primaries that are down by live fallbacks, in the order of the preference list.
 
     Fallbacks in the primary's site come first, then those in this node's site, then all others.
@@ -104,7 +117,10 @@ def _assign_fallbacks(
 
 
 def coordinators(
-    targets: Targets, avoided: Collection[NodeId] = (), ranking: Sequence[NodeId] = ()
+    targets: Targets,
+    avoided: Collection[NodeId] = (),
+    ranking: Sequence[NodeId] = (),
+    sites: Integers | None = None,
 ) -> Numbers:
     """Return the coordinator of each partition's reads and blind writes, or NOBODY.
 
@@ -115,13 +131,16 @@ def coordinators(
         avoided: Nodes that coordinate only if no other live primary can.
         ranking: Nodes in a policy's order. It decides only among equally near primaries, because the
             coordinator's site determines a ``local`` quorum.
+        sites: The site that serves each partition. Its primaries come first, even avoided ones.
     """
     chosen = _coordinators.get(targets)
     if chosen is None:
         chosen = _coordinators[targets] = _default_coordinators(targets)
-    if not (avoided or ranking) or not targets.n:
-        return chosen
-    return _nearest(targets, avoided, ranking, chosen)
+    if sites is not None and targets.n:
+        chosen = _nearest(targets, (), (), chosen, sites)
+    return (
+        _nearest(targets, avoided, ranking, chosen, sites) if (avoided or ranking) and targets.n else chosen
+    )
 
 
 def _default_coordinators(targets: Targets) -> Numbers:
@@ -131,13 +150,17 @@ def _default_coordinators(targets: Targets) -> Numbers:
         chosen = _best(asked, asked != NOBODY, chosen)
         if targets.me >= 0:
             chosen[(asked == targets.me).any(axis=1)] = targets.me
-        chosen = _nearest(targets, (), (), chosen)
+        chosen = _nearest(targets, (), (), chosen, None)
     chosen.flags.writeable = False
     return chosen
 
 
 def _nearest(
-    targets: Targets, avoided: Collection[NodeId], ranking: Sequence[NodeId], otherwise: Numbers
+    targets: Targets,
+    avoided: Collection[NodeId],
+    ranking: Sequence[NodeId],
+    otherwise: Numbers,
+    sites: Integers | None,
 ) -> Numbers:
     """Choose among the live primaries: this process, another one of this node, and then by site.
 
@@ -155,10 +178,11 @@ def _nearest(
     eligible = [number for number, node in enumerate(nodes) if targets.up[number] and node not in avoided]
     scores = np.zeros(len(nodes), dtype=np.int64)
     scores[sorted(eligible, key=cost)] = np.arange(len(eligible), 0, -1)
-    return _best(targets.primaries, scores[targets.primaries], otherwise)
+    is_there = True if sites is None else sites_of(targets, targets.primaries) == sites[:, None]
+    return _best(targets.primaries, scores[targets.primaries] * is_there, otherwise)
 
 
-def _best(candidates: Order, scores: npt.NDArray[np.int64] | Mask, otherwise: Numbers) -> Numbers:
+def _best(candidates: Order, scores: Integers | Mask, otherwise: Numbers) -> Numbers:
     """Return each row's first candidate with the highest score, or ``otherwise`` if all scores are 0."""
     best = np.arange(len(candidates)), scores.argmax(axis=1)
     return np.where(scores[best], candidates[best], otherwise)
@@ -170,67 +194,197 @@ def command_replica(
     refusers: Collection[NodeId],
     avoided: Collection[NodeId],
     is_preferred: Callable[[NodeId], bool],
+    site: int | None = None,
 ) -> int:
     """Return the node for a command outside the fast path that any replica may run, or NOBODY.
 
-    A preferred primary comes first, then this node, and then the first live primary in any site.
+    A preferred primary comes first, then this node, and then the first live primary in the nearest site.
+
+    Args:
+        site: The site that serves the partition, if the bucket has one.
     """
     nodes, live = targets.nodes, live_primaries(targets, partition)
     if not live:
         return int(coordinators(targets)[partition])
+    live = [number for number in live if targets.sites[number] == site] or live
     for excluded in (refusers, avoided):
         live = [number for number in live if nodes[number] not in excluded] or live
-    return min(live, key=lambda number: (not is_preferred(nodes[number]), number != targets.me))
+    return min(live, key=lambda one: (not is_preferred(nodes[one]), one != targets.me, targets.sites[one]))
 
 
-def read_quorum(targets: Targets, partition: int, r: int) -> tuple[int, list[int]]:
+# Quorums.
+
+
+class LocalQuorums(NamedTuple):
+    """The ``local`` quorum of each partition. The masks have a column for each primary.
+
+    Attributes:
+        group: The primaries whose majorities intersect: those of the serving site, and the witness.
+        voters: The places of ``reachable`` whose replies count.
+        needs: The number of replies needed.
+        is_sloppy: Too few of the group are up, so other nodes vote in their place.
+    """
+
+    group: Mask
+    voters: Mask
+    needs: Integers
+    is_sloppy: Mask
+
+    def packed(self) -> bytes:
+        """The form that ``quorum.Table`` takes."""
+        bits = (self.voters << np.arange(self.voters.shape[1])).sum(axis=1)
+        return np.stack([bits, self.needs], axis=1).astype(np.uint16).tobytes()
+
+
+def local_quorums(
+    targets: Targets, sites: Integers, ranks: Sequence[int] = (), refilling: Collection[NodeId] = ()
+) -> LocalQuorums:
+    """Return the quorums that consist of a majority of one site's primaries.
+
+    If this node's site has an even number of them, the first primary of the nearest other site is a
+    *witness*. It counts like one of them, so two replicas survive the loss of either, and any two quorums
+    still intersect. If too few are up even so, the site's fallbacks vote, and then other sites by distance.
+
+    Args:
+        sites: The site that serves each partition.
+        ranks: The rank of each node's site. All nodes of this site must agree on it, so that they choose the
+            same witness. By default ``Targets.sites``.
+        refilling: Nodes that have lost their data. They vote only if the site needs them.
+    """
+    primaries, asked = targets.primaries, reachable(targets)
+    is_there = sites_of(targets, primaries) == sites[:, None]
+    copies, is_primary = is_there.sum(axis=1), asked == primaries
+    needs = copies // 2 + 1
+    if not targets.n:
+        return LocalQuorums(is_there, is_there, needs, needs > 0)
+    distances = np.where(is_there, _LAST, np.array(ranks or targets.sites)[primaries])
+    is_nearest = np.arange(targets.n) == distances.argmin(axis=1)[:, None]
+    group = is_there | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
+    is_complete = is_there & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
+    is_spared = is_there & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
+    answering = sites_of(targets, asked)
+    costs = np.select(
+        [asked == NOBODY, group & is_primary, is_primary, is_there & (answering == sites[:, None])],
+        [2 * _LAST, is_spared.astype(np.int64), 3 + answering, 2],
+        _LAST + answering,
+    )
+    limits = np.take_along_axis(np.sort(costs, axis=1), needs[:, None] - 1, axis=1)
+    return LocalQuorums(group, (costs <= limits) & (asked != NOBODY), needs, limits[:, 0] > 1)
+
+
+def nearest_quorums(targets: Targets) -> LocalQuorums:
+    """Return the ``local`` quorums in the nearest site with a live primary, whatever its health."""
+    return local_quorums(targets, sites_of(targets, coordinators(targets)))
+
+
+def sites_with_quorum(some: Sequence[_Site], primaries: Sequence[_Site]) -> set[_Site]:
+    """Return the sites for which some primaries may be a ``local`` quorum. Both are given by their sites."""
+
+    def votes(site: _Site) -> int:
+        has_witness = primaries.count(site) % 2 == 0 and some.count(site) < len(some)
+        return some.count(site) + has_witness
+
+    return {site for site in some if votes(site) > primaries.count(site) // 2}
+
+
+def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) -> Mask:
+    """Return a mask of the partitions in which too few nodes are up for a quorum of this node's clients."""
+    asked = reachable(targets)
+    is_counted = asked != NOBODY if with_fallbacks else asked == targets.primaries
+    lacking: Mask
+    if need == quorum.EACH:
+        held, answering = sites_of(targets, targets.primaries), sites_of(targets, asked)
+        lacking = np.zeros(len(held), dtype=np.bool_)
+        for site in {*targets.sites}:
+            copies = (held == site).sum(axis=1)
+            live = (is_counted & (held == site) & (answering == site)).sum(axis=1)
+            lacking |= live < copies // 2 + (copies > 0)
+    else:
+        lacking = is_counted.sum(axis=1) < (nearest_quorums(targets).needs if need == quorum.LOCAL else need)
+    return lacking
+
+
+def read_quorum(
+    targets: Targets, partition: int, r: int, local: LocalQuorums | None
+) -> tuple[int, list[int]]:
     """Return the number of replies that a read of a collection needs, and the nodes that may give them.
 
     For ``each`` the number is high enough to include a majority of every site.
+
+    Args:
+        local: None in a cluster with one site.
     """
-    live = [number for number in reachable(targets)[partition].tolist() if number != NOBODY]
+    asked = reachable(targets)[partition]
+    if r == quorum.LOCAL and local is not None:
+        return int(local.needs[partition]), asked[local.voters[partition]].tolist()
+    live = [number for number in asked.tolist() if number != NOBODY]
     if r >= 0:
         return r, live
     copies = Counter(targets.sites[number] for number in targets.primaries[partition].tolist())
-    if r == quorum.EACH:
-        return targets.n - min((count - 1) // 2 for count in copies.values()), live
-    home = targets.sites[int(coordinators(targets)[partition])]
-    return copies[home] // 2 + 1, [number for number in live if targets.sites[number] == home]
+    return targets.n - min((count - 1) // 2 for count in copies.values()), live
 
 
-def comparison_quorum(targets: Targets, partition: int, r: int, pr: int) -> tuple[int, tuple[NodeId, ...]]:
-    """Return how many other primaries must confirm this node's copy of a collection, and which ones may."""
-    need, eligible = read_quorum(targets, partition, r)
+def comparison_quorum(
+    targets: Targets, r: int, pr: int, local: LocalQuorums | None, avoided: Collection[NodeId], partition: int
+) -> tuple[int, tuple[NodeId, ...]]:
+    """Return how many other primaries must confirm this node's copy of a collection, and which ones may.
+
+    A witness is left out while enough primaries of this site are not ``avoided``.
+    """
+    need, eligible = read_quorum(targets, partition, r, local)
     live = live_primaries(targets, partition)
-    others = [targets.nodes[number] for number in live if number != targets.me and number in eligible]
-    return max(need, pr) - 1, tuple(others) if targets.me in live else ()
+    need = max(need - (targets.me in eligible or targets.me not in live), pr - 1)
+    others = [number for number in live if number != targets.me and number in eligible]
+    near = [number for number in others if not targets.sites[number]]
+    if r == quorum.LOCAL and sum(targets.nodes[number] not in avoided for number in near) >= need:
+        others = near
+    return need, tuple([targets.nodes[number] for number in others if targets.me in live])
 
 
 # Updates. All nodes must agree on their coordinator, so distance and policies play no part.
 
 
-def update_coordinators(
-    candidates: Order, is_running: Mask, is_demoted: Mask, links: Mask | None, otherwise: Numbers
-) -> Numbers:
-    """Return the first running candidate of each row that is not demoted.
+def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, is_unfit: Mask) -> Mask:
+    """Return a mask of each row's candidates in one site: the first with a running one that is not unfit.
 
-    If all are demoted, one that is linked to a majority of its row is preferred.
+    If all are unfit, it is the first site with a running candidate.
+
+    Args:
+        ranks: The rank of each node's site.
+    """
+    costs = np.where(is_running, ranks + _LAST * is_unfit, 2 * _LAST)[candidates]
+    first = np.take_along_axis(candidates, costs.argmin(axis=1)[:, None], axis=1)
+    is_serving: Mask = ranks[candidates] == ranks[first]
+    return is_serving
+
+
+def update_coordinators(
+    candidates: Order,
+    is_eligible: Mask,
+    is_running: Mask,
+    is_demoted: Mask,
+    links: Mask | None,
+    otherwise: Numbers,
+) -> Numbers:
+    """Return the first eligible, running candidate of each row that is not demoted.
+
+    If all are demoted, one that is linked to a majority of the eligible ones is preferred.
 
     Args:
         links: The adjacency matrix of the nodes; None if no link is broken.
     """
-    if not candidates.size:
-        return otherwise
-    scores = (is_running * np.where(is_demoted, 1, 3))[candidates]
+    scores = (is_running * np.where(is_demoted, 1, 3))[candidates] * is_eligible
     if links is not None:
-        counts = links[candidates[:, :, None], candidates[:, None, :]].sum(axis=2)
-        scores[(scores == 1) & (2 * counts > candidates.shape[1])] = 2
+        counts = (links[candidates[:, :, None], candidates[:, None, :]] & is_eligible[:, None, :]).sum(axis=2)
+        scores[(scores == 1) & (2 * counts > is_eligible.sum(axis=1)[:, None])] = 2
     return _best(candidates, scores, otherwise)
 
 
-def update_relay(targets: Targets, links: Mask, coordinator: int) -> int:
+def update_relay(targets: Targets, links: Mask, coordinator: int, *, within_site: bool) -> int:
     """Return the first peer with a link to a coordinator that this node cannot reach, or NOBODY."""
-    peers = np.flatnonzero(links[coordinator] & targets.up)
+    peers = np.flatnonzero(
+        links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
+    )
     return int(peers[0]) if len(peers) else NOBODY
 
 
@@ -283,9 +437,12 @@ def listers(targets: Targets) -> Numbers:
 
 
 def copy_sources(
-    me: NodeId, replicas: Mapping[int, Sequence[NodeId]], is_usable: Callable[[NodeId], bool]
+    me: NodeId,
+    replicas: Mapping[int, Sequence[NodeId]],
+    is_usable: Callable[[NodeId], bool],
+    sites: Mapping[NodeId, int],
 ) -> dict[NodeId, list[int]]:
-    """Spread partitions evenly over their usable replicas in any site, and return each source's partitions.
+    """Spread partitions evenly over their nearest usable replicas, and return each source's partitions.
 
     Another process of this node comes first, because that needs no network.
     """
@@ -293,6 +450,21 @@ def copy_sources(
     loads: dict[NodeId, list[int]] = {}
     for partition, nodes in replicas.items():
         if usable := [node for node in nodes if is_usable(node)]:
-            source = min(usable, key=lambda node: (node_of(node) != own, len(loads.get(node, ()))))
+            source = min(usable, key=lambda one: (node_of(one) != own, sites[one], len(loads.get(one, ()))))
             loads.setdefault(source, []).append(partition)
     return loads
+
+
+def first_at_new_site(
+    me: NodeId,
+    old: Mapping[int, Sequence[NodeId]],
+    new: Mapping[int, Sequence[NodeId]],
+    zones: Mapping[NodeId, str],
+) -> dict[int, NodeId]:
+    """Return the other new replica that fetches a partition first, for each one that this site lacks.
+
+    It is the first by name, so no two nodes wait for each other.
+    """
+    lacking = [one for one, nodes in old.items() if all(zones[node] != zones[me] for node in nodes)]
+    firsts = {one: min(node for node in new[one] if zones[node] == zones[me]) for one in lacking}
+    return {partition: node for partition, node in firsts.items() if node != me}

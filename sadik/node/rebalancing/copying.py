@@ -102,10 +102,16 @@ class PartitionFetcher:
         self._bits = holdings.trees.partition_bits
         self._arrivals = Arrivals(store.engine, clock)
         self._resumed_ns = 0
+        self._sites: Mapping[NodeId, int] = {}
         self.progress = CopyProgress()
 
     async def bring(
-        self, version: int, n: Copies, sources: Mapping[int, Sequence[NodeId]]
+        self,
+        version: int,
+        n: Copies,
+        sources: Mapping[int, Sequence[NodeId]],
+        sites: Mapping[NodeId, int],
+        neighbours: Mapping[int, NodeId],
     ) -> dict[int, frozenset[NodeId]]:
         """Fetch some partitions of the buckets with ``n`` copies from their old replicas.
 
@@ -116,18 +122,21 @@ class PartitionFetcher:
             version: Identifies the layout that makes this node a replica.
             sources: By partition, its old replicas for this ``n``; those that are down are passed over. Where
                 this node is one of them it is only compared with the others.
+            sites: Each node's site, numbered by distance. The nearest sources come first.
+            neighbours: By partition, a new replica that has it already, and is a source of pages only.
         Returns:
             By partition, the old replicas that this node has been compared with: it has all that they had, as
             durably as it promises.
         Raises:
             StorageError: This node's engine refuses.
         """
-        share = self._arrivals.share(version, n)
+        self._sites, share = sites, self._arrivals.share(version, n)
         share.finish(partition for partition, nodes in sources.items() if self._me in nodes)
         self.progress = CopyProgress(
             partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
         )
-        await self._copy(n, share, sources)
+        further = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
+        await self._copy(n, share, {**sources, **further})
         await self._compare(n, share, sources)
         self._arrivals.write()
         await self._sync.secure(self._store.ticket_last)
@@ -162,6 +171,7 @@ class PartitionFetcher:
                 self._me,
                 {partition: sources[partition] for partition in partitions if partition not in share.copied},
                 lambda node: node not in failed and self._peers.is_up(node),
+                self._sites,
             )
             if not loads:
                 return
@@ -219,7 +229,8 @@ class PartitionFetcher:
 
     async def _compare(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
         """Compare the copied partitions with each of their old replicas, once."""
-        for node in sorted({node for nodes in sources.values() for node in nodes}):
+        everybody = {node for nodes in sources.values() for node in nodes}
+        for node in sorted(everybody, key=lambda node: (self._sites[node], node)):
             compared = share.compared.setdefault(node, set())
             wanted = sorted(
                 partition

@@ -21,7 +21,7 @@ from sadik.env.awaiting import end, woken
 from sadik.env.clock import Clock
 from sadik.env.listeners import Listeners
 from sadik.ids import NodeId, node_of
-from sadik.members.copies import Copies, in_order
+from sadik.members.copies import in_order
 from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changes_of, incoming, waits_for
@@ -29,7 +29,8 @@ from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.pace import Pace
-from sadik.node.quorums.sizes import quorum_sizes_of
+from sadik.node.quorums import selection
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
 from sadik.node.rebalancing.statistics import MoveStatistics
@@ -294,25 +295,35 @@ class MoveService(BackgroundWorker):
     async def _fetch_all(self, layout: Layout) -> None:
         before, me, present = layout.before, self._members.me, self._members.present()
         assert before is not None, "data is only fetched from a layout before"
+        zones, names = layout.zones, self._members.view.site_names
+        sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
         for change in self._changes(layout):
-            replicas = owners_of(before, change.before)
-            old = {
-                partition: [before.names[number] for number in replicas[partition].tolist()]
-                for partition in incoming(layout, change).get(me, ())
-            }
-            if not old:
+            if not (partitions := incoming(layout, change).get(me, ())):
                 continue
-            known = await self._fetcher.bring(layout.mark, change.copies, old)
-            needed = self._sources_needed(change.copies, replicas.shape[1])
+            replicas, coming = owners_of(before, change.before), owners_of(layout, change.copies)
+            old = {one: [before.names[number] for number in replicas[one].tolist()] for one in partitions}
+            new = {one: [layout.names[number] for number in coming[one].tolist()] for one in partitions}
+            neighbours = selection.first_at_new_site(me, old, new, zones)
+            for node in sorted({*neighbours.values()} & {*self._members.linked()}):
+                if not self._members.reports.is_whole(node, layout.mark):
+                    self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
+                    return
+            known = await self._fetcher.bring(layout.mark, change.copies, old, sites, neighbours)
+            kinds = [one for one in self._buckets.kinds() if one.n == change.copies] or [BucketProperties()]
+            quorums = {quorum_sizes_of(one, None, replicas.shape[1]) for one in kinds}
             for partition, nodes in old.items():
                 # If all old replicas have left the cluster, their data is lost.
-                left = sum(node in present for node in nodes)
+                left = [node for node in nodes if node in present]
                 if not left:
                     self.on_loss()
-                if len(known.get(partition, ())) < min(needed, left):
+                unknown = [node for node in nodes if node not in known.get(partition, ())]
+                places = [[zones[it] for it in some] for some in (unknown, nodes, new[partition])]
+                if len(nodes) - len(unknown) < len(left) and any(
+                    _may_hide_write(one, zones[me], *places) for one in quorums
+                ):
                     old_ones = ", ".join(nodes)
                     why = f"partition {partition} has not yet been synced with enough of {old_ones}"
-                    why += self._advice(layout, [node for node in nodes if node in present])
+                    why += self._advice(layout, left)
                     self._incomplete_reasons = {layout.mark: why}
                     return
         if why := self._blocker():
@@ -330,11 +341,6 @@ class MoveService(BackgroundWorker):
             return f": start {' and '.join(staying)}, or roll back with `sadik plan --revert`"
         removals = " and ".join(f"`sadik remove {node_of(node)}`" for node in down)
         return f": start {' and '.join(down)}, or abandon data that has no other replica with {removals}"
-
-    def _sources_needed(self, n: Copies, count: int) -> int:
-        """The number of old replicas, out of ``count``, that together have every acknowledged write."""
-        properties = [one for one in self._buckets.kinds() if one.n == n] or [BucketProperties()]
-        return max(count - quorum_sizes_of(one, None, count).write + 1 for one in properties)
 
     # Cleanup.
 
@@ -366,3 +372,17 @@ class MoveService(BackgroundWorker):
             self._cleaned_mark = layout.mark
             self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
         return _REST_S
+
+
+def _may_hide_write(sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]) -> bool:
+    """Whether some old replicas may be a write quorum that a new replica in the site ``own`` must know.
+
+    A site's writes stay with its own replicas. So another site matters only if it loses some of them.
+
+    Args:
+        unknown, old, new: The sites of those replicas, of all old ones, and of all new ones.
+    """
+    if sizes.w >= 0:
+        return len(unknown) >= sizes.write
+    sites = selection.sites_with_quorum(unknown, old)
+    return any(site == own or own not in old or new.count(site) < old.count(site) for site in sites)

@@ -20,7 +20,7 @@ import numpy as np
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
-from sadik.env.awaiting import woken
+from sadik.env.awaiting import until, woken
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.listeners import Listeners
@@ -192,6 +192,13 @@ class Exchanges(BackgroundWorker):
             self._wanted.append(partition)
         self._wake.set()
 
+    async def compare_with_live(self, timeout_ms: int) -> bool:
+        """Run a whole round now. Returns whether it has compared everything with every node that is up."""
+        begun = self.rounds_begun
+        self.repair(None)
+        await until(lambda: self.last_with_live > begun or not (self._running or self._wanted), timeout_ms)
+        return self.last_with_live > begun
+
     def repair_record(self, digest: bytes) -> None:
         """Ask the other replicas for an unreadable record now."""
         self._holdings.trees.note_unreadable(digest)
@@ -264,7 +271,7 @@ class Exchanges(BackgroundWorker):
         self.rounds_begun += 1
         has_all = partition is None and view is not None and all(view.up)
         try:
-            for node in view.nodes if view is not None and view.me >= 0 else ():
+            for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
                 if node == self._me or not (everybody or node > self._me):
                     continue
                 if requested or node not in self._hints.waiting:
@@ -414,6 +421,11 @@ def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True
         both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
     found: list[int] = np.flatnonzero(both).tolist()
     return found
+
+
+def _nearest_first(view: View) -> list[NodeId]:
+    """A node that lacks data gets it from its own site, so that only the rest crosses a slow link."""
+    return [view.nodes[number] for number in np.argsort(view.sites, kind="stable").tolist()]
 
 
 def _sum(first: ExchangeProgress, second: ExchangeProgress) -> ExchangeProgress:

@@ -84,13 +84,13 @@ class Agreement:
         told = self.told.get(node)
         return told is not None and told.is_drained and told.terms == self.terms
 
-    def lagging(self) -> list[NodeId]:
-        """The nodes that gained keys must wait for."""
+    def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
+        """The members of the scope that gained keys must wait for."""
         view, missing = self.choice.view, self.choice.missing
         return [
             node
             for node, is_up in zip(view.nodes, view.up, strict=True)
-            if node != self._me and (is_up or node in missing)
+            if node != self._me and node in members and (is_up or node in missing)
             if not (self.terms.is_passed_over(node) or self.agrees(node))
         ]
 

@@ -50,11 +50,11 @@ class EarlierUpdates:
         """Follow all updates that are under way now."""
         self._waiting |= dict.fromkeys(one for one in self._batches.quorums.flying if one.routes is not None)
 
-    def doubt(self, is_doubted: Callable[[Routes], bool]) -> None:
-        """Hold back the answers of the updates that have begun under some routes."""
+    def doubt(self, is_doubted: Callable[[Flight], bool]) -> None:
+        """Hold back the answers of some of the batches with updates."""
         self.add()
         for flight in self._waiting:
-            if flight.held_runs is None and flight.routes is not None and is_doubted(flight.routes):
+            if flight.held_runs is None and flight.routes is not None and is_doubted(flight):
                 flight.held_runs = []
 
     def look(self) -> None:
@@ -82,15 +82,20 @@ class EarlierUpdates:
     def _rivals(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
         """The other primaries of a batch's updates, each with its operations.
 
-        A node that no node reaches, and that has been demoted all the time, has coordinated nothing.
+        A node that no node reaches, and that has been demoted all the time, has coordinated nothing. In the
+        scope of a site, only the nodes of that site are rivals.
         """
         view, now, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(flight.batch):
             bucket, partition = flight.bucket(i), view.partition_of(flight.batch.digest(i))
+            scope = routes.of(bucket)
+            epochs = (now if scope is routes else now.site or now).epochs
             for node in () if bucket.is_exact else view.owners(partition, bucket.properties.n, bucket.name):
-                epoch = routes.epochs.get(node, 0)
+                if scope is not routes and view.sites[view.nodes.index(node)]:
+                    continue
+                epoch = scope.epochs.get(node, 0)
                 is_running = self._peers.is_up(node) or node in now.indirect
-                is_out = epoch % 2 and epoch == now.epochs.get(node) and not is_running
+                is_out = epoch % 2 and epoch == epochs.get(node) and not is_running
                 if node != self._batches.node and not is_out:
                     rivals.setdefault(node, []).append(i)
         return rivals

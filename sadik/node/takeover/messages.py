@@ -7,6 +7,9 @@ import msgspec
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 
+SiteOrder = tuple[Unsigned, tuple[str, ...]]
+"""A version, and the sites by their distance from one site. The greater order wins."""
+
 
 class Terms(Packed, frozen=True):
     """The part of a view on which the nodes agree. Nodes with the same terms choose the same coordinators.
@@ -42,6 +45,9 @@ class ToldView(Packed, frozen=True):
         is_refilling: The sender has lost its data, and does not have all of it again yet.
         fence, changes: See ``node/data/fence.py``.
         distances: The hops to nodes that the sender reaches only through other nodes (``reachability.py``).
+        site_epochs: Each node's epoch in the scope of its own site (``scopes.py``). None from version 0.4.0.
+        site_order: That of the sender's site.
+        is_starting: The sender has not returned in the scope of its site since its start.
     """
 
     terms: Terms
@@ -54,3 +60,6 @@ class ToldView(Packed, frozen=True):
     fence: Unsigned = 0
     changes: Unsigned = 0
     distances: dict[NodeId, Unsigned] = msgspec.field(default_factory=dict)
+    site_epochs: dict[NodeId, Unsigned] | None = None
+    site_order: SiteOrder = (0, ())
+    is_starting: bool = False

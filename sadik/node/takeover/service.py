@@ -1,7 +1,6 @@
-"""Passes over silent nodes, lets this node step aside and return, and gives the data path its routes.
+"""Exchanges views with the other nodes, and gives the data path its routes.
 
-``agreement.py`` has the rules that keep the order of updates. All that is decided here only saves time, so a
-wrong suspicion is harmless.
+``agreement.py`` has the rules that keep the order of updates, and ``scopes.py`` decides who is demoted.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -20,33 +19,38 @@ from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, StorageError
-from sadik.ids import NodeId, is_node_majority, node_of
+from sadik.ids import NodeId, node_of
 from sadik.kernels import digest
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
 from sadik.members.view import View
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
 from sadik.node.coordinator.waking import TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.repair.hints import HintStore
-from sadik.node.takeover.absence import OVERLOADED, SUSPECTED, Absence
-from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
+from sadik.node.takeover.absence import OVERLOADED, SUSPECTED
+from sadik.node.takeover.agreement import Change, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
-from sadik.node.takeover.reachability import distances, distances_to_report, topology_of
+from sadik.node.takeover.reachability import distances_to_report
+from sadik.node.takeover.scopes import Scope, SiteScope, Situation
 
 log = logging.getLogger("sadik.members")
 
 EPOCHS: Final = "epochs"
-"""The name of the stored value with the epochs."""
+SITE_EPOCHS: Final = "site_epochs"
+"""The names of the stored values with the epochs of the two scopes."""
 
 _MS: Final = 1_000_000
 _POLL_S: Final = 0.004
 """The time between two looks while commands wait, or earlier updates are under way."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
+
+_Scope = TypeVar("_Scope", bound=Scope)
 
 
 class _Held(NamedTuple):
@@ -99,22 +103,19 @@ class Takeover:
         self._modes_digest = 0
         for name in buckets.by_name:
             self._note_mode(name)
-        with reading("epochs"):
-            epochs = decoded(stored[EPOCHS], Terms).epochs if EPOCHS in stored else {}
-        self._heard = passing_over(epochs, [self._me] * (view.me >= 0 and not view.alone))
-        self._agreement = Agreement(self._me, self._terms(self._heard), Choice(view, modes=self._modes))
-        self._absence = Absence(self._patience_ns, self._now_ns())
         self._earlier = EarlierUpdates(batches, peers, self._update)
+        self._cluster = self._open(Scope, stored.get(EPOCHS), is_shared=not view.alone)
+        self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
+        self._scopes: tuple[Scope, ...] = (self._cluster,)
+        self._agreement = self._cluster.agreement
         self._told: ToldView | None = None
         self._overdue: list[NodeId] = []
         self._suspected: frozenset[NodeId] = frozenset()
-        # By node, since when this node waits for it in vain.
-        self._awaited: dict[NodeId, int] = {}
         self._held: list[_Held] = []
         self._poller: asyncio.TimerHandle | None = None
-        self._ticked_ns = self._changed_ns = self._first_link_ns = self._now_ns()
+        self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
-        self._is_leaving = self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
+        self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
         self._is_refilling = False
         links.take_view = self._on_told
         self._health.on_change.subscribe(self._update)
@@ -122,6 +123,15 @@ class Takeover:
         self.on_demoted: Listeners[[]] = Listeners()
         peers.watch(lambda peer: None, self._on_link_down)
         self._update()
+
+    def _open(self, kind: type[_Scope], stored: bytes | None, *, is_shared: bool) -> _Scope:
+        """Make a scope from its stored epochs. This node starts demoted in one that it shares with others."""
+        with reading("epochs"):
+            epochs = {} if stored is None else decoded(stored, Terms).epochs
+        view = self._view
+        epochs = passing_over(epochs, [self._me] * (view.me >= 0 and is_shared))
+        terms, choice = Terms(epochs, view.layout.mark, self._modes_digest), Choice(view, modes=self._modes)
+        return kind(self._me, terms, choice, self._earlier, self._patience_ns, self._now_ns())
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -132,11 +142,11 @@ class Takeover:
 
     @property
     def is_passed_over(self) -> bool:
-        return self._agreement.terms.is_passed_over(self._me)
+        return all(scope.is_passed_over for scope in self._scopes)
 
     def has_changed_since(self, begun_ns: int) -> bool:
         """Return True if coordinators may have changed since a request arrived."""
-        return begun_ns <= self._changed_ns
+        return any(begun_ns <= scope.changed_ns for scope in self._scopes)
 
     @property
     def has_earlier_version(self) -> bool:
@@ -190,8 +200,8 @@ class Takeover:
         self._note_stall(now_ns)
         self._ticked_ns = now_ns
         overdue = self._links.find_overdue(now_ns)
-        is_anyone_out = overdue or self._overdue or self._agreement.choice.passed_over or self.is_passed_over
-        if is_anyone_out or not self._is_settled or self._batches.overload():
+        is_anyone_out = any(one.agreement.choice.passed_over or one.is_passed_over for one in self._scopes)
+        if is_anyone_out or overdue or self._overdue or not self._is_settled or self._batches.overload():
             self._overdue = overdue
             self._update()
         if self._overdue:
@@ -201,7 +211,8 @@ class Takeover:
         """Note that the next tick is late, because this process has stood still."""
         if now_ns - self._ticked_ns > TICK_NS + self._patience_ns:
             self._woke_ns = now_ns
-            self._absence.note_unwell(now_ns)
+            for scope in self._scopes:
+                scope.absence.note_unwell(now_ns)
 
     def _poll_soon(self) -> None:
         if self._poller is None and not self._is_stopped:
@@ -223,6 +234,7 @@ class Takeover:
             self._poll_soon()
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
+        self._site.agreement.told.pop(node, None)
         if self._agreement.told.pop(node, None) is not None:
             self._update()
 
@@ -231,13 +243,9 @@ class Takeover:
         if node not in self._members.linked():
             return
         told, before = decoded(payload, ToldView), self._agreement.told.get(node)
-        self._agreement.told[node] = told
         self._backdating.merge_fence(told.fence, told.changes)
         self._overdue = [one for one in self._overdue if one != node]
-        self._heard = merged(self._heard, told.terms.epochs)
-        if self._heard.get(self._me, 0) > self._agreement.terms.epochs.get(self._me, 0):
-            # An even epoch that this node has not made comes from an earlier run.
-            self._heard = passing_over(self._heard, [self._me])
+        if self._cluster.hear(node, told) | (self._site.hear(node, told) and self._site in self._scopes):
             self._waking.probe()
         is_news = before is not None and not told.terms.has_facts_of(before.terms)
         if is_news and not told.terms.has_facts_of(self._agreement.terms):
@@ -262,7 +270,7 @@ class Takeover:
         if name not in self._modes:
             return 0
         # Version 0.4.0 must get the same digest, and knows only these two modes. The stamp tells the rest.
-        mode = "one" if self._modes[name] == "one" else "anywhere"
+        mode = "one" if self._modes[name].updates == "one" else "anywhere"
         facts = msgspec.msgpack.encode((name, mode, self._stamps[name]))
         return int.from_bytes(digest.digest(facts)[:7], "big")
 
@@ -282,130 +290,98 @@ class Takeover:
             self._is_updating = False
 
     def _step(self, is_told: bool) -> None:
-        agreement, now_ns, routes = self._agreement, self._now_ns(), self._batches.routes
-        before, is_mixed = agreement.terms, self.has_earlier_version
         self._earlier.look()
-        if not is_mixed:
-            self._heard = passing_over(self._heard, self._suspects(now_ns))
-        self._step_aside_or_return(now_ns)
-        terms = self._terms(self._heard)
-        change = agreement.adopt(terms, self._choice(terms, is_mixed))
-        if terms != before:
-            self._note_terms(before, now_ns)
-        if change is not Change.NONE:
+        now, routes, changes = self._situation(), self._batches.routes, []
+        has_sites = len(now.view.site_names) > 1 and not now.is_mixed
+        self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
+        for scope in self._scopes:
+            before = scope.agreement.terms
+            changes.append(scope.step(now))
+            if scope.agreement.terms != before:
+                self._note_terms(scope, before, now)
+        if any(change is not Change.NONE for change in changes):
             self._earlier.add()
             self._earlier.look()
-        if agreement.earlier and (is_mixed or not self._must_wait(now_ns)):
-            agreement.confirm()
-        self._batches.touched.follow([*filter(agreement.agrees, agreement.told)], agreement.told)
-        self._tell()
-        self._publish(is_mixed)
-        if not is_mixed and (change is Change.DOUBT or self._batches.routes.disagreeing - routes.disagreeing):
-            self._doubt(is_told)
-        self._is_settled = self._earlier.is_empty and not (
-            self._awaited or agreement.earlier or agreement.choice.missing or self._is_leaving
+        for scope in self._scopes:
+            scope.confirm_if_agreed(now)
+        told = self._agreement.told
+        self._batches.touched.follow(
+            [one for one in told if all(it.agrees(one) for it in self._scopes)], told
         )
+        self._tell(now)
+        self._publish(now)
+        is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
+        for scope, change in zip(self._scopes, changes, strict=True):
+            if not now.is_mixed and (change is Change.DOUBT or is_ahead):
+                self._doubt(scope, is_told)
+        self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier.is_empty:
             self._poll_soon()
 
-    def _terms(self, epochs: dict[NodeId, int]) -> Terms:
-        return Terms(epochs, self._view.layout.mark, self._modes_digest)
+    def _situation(self) -> Situation:
+        now_ns, up, slowest_ns = self._now_ns(), self._others(are_up=True), self._links.slowest_ns()
+        linking_ns = self._timeout_ns + _LINK_ROUND_TRIPS * slowest_ns
+        self._note_stall(now_ns)
+        is_hinted = any(self._me in one.hinted for one in self._agreement.told.values())
+        return Situation(
+            view=self._view,
+            now_ns=now_ns,
+            up=up,
+            down=self._others(are_up=False),
+            reached=[node for node in up if node not in self._overdue],
+            is_silent=self.is_silent,
+            modes=self._modes,
+            modes_digest=self._modes_digest,
+            linking_ns=linking_ns,
+            grace_ns=self._patience_ns + 3 * slowest_ns,
+            is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
+            is_sure=now_ns - self._woke_ns > self._timeout_ns,
+            own_reason=self._own_reason,
+            is_behind=is_hinted or not self.is_complete(),
+            is_refilling=self._is_refilling,
+            degraded=self._degraded(),
+            is_mixed=self.has_earlier_version,
+        )
 
-    def _note_terms(self, before: Terms, now_ns: int) -> None:
-        terms, self._changed_ns = self._agreement.terms, now_ns
-        self._backdating.raise_fence(self._members.health.clocks_ms())
+    def _note_terms(self, scope: Scope, before: Terms, now: Situation) -> None:
+        terms, is_site = scope.agreement.terms, scope is self._site
+        # Both scopes have the same layout and buckets.
+        if not is_site or terms.epochs != before.epochs:
+            self._backdating.raise_fence(self._members.health.clocks_ms())
         if terms.epochs == before.epochs:
             return
         # A node whose disk takes no writes confirms no update.
         with suppress(InvalidRequest, StorageError):
-            self._store(EPOCHS, encode(Terms(terms.epochs, 0, 0)))
+            self._store(SITE_EPOCHS if is_site else EPOCHS, encode(Terms(terms.epochs, 0, 0)))
+        where = " in its site" * is_site
         for node in terms.epochs:
             if terms.is_passed_over(node) != before.is_passed_over(node):
                 text = "is demoted" if terms.is_passed_over(node) else "coordinates its keys again"
-                log.info("node %s %s", node, text, extra={"subject": f"role of {node}"})
-        if self.is_passed_over and not before.is_passed_over(self._me):
-            self._absence.begin(self._own_reason or SUSPECTED, now_ns)
+                log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
+        if scope.is_passed_over and not before.is_passed_over(self._me):
+            scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
 
-    def _doubt(self, is_told: bool) -> None:
+    def _doubt(self, scope: Scope, is_told: bool) -> None:
         """Apply the third rule. Replies that have come before the news still count."""
         if is_told:
             self._peers.deliver()
             self._earlier.look()
-        epoch = self._agreement.terms.epochs.get(self._me, 0)
-        present = self._batches.routes
+        epoch, present = scope.agreement.terms.epochs.get(self._me, 0), self._batches.routes
 
-        def is_doubted(routes: Routes) -> bool:
-            own = routes.epochs.get(self._me, 0)
-            return routes is not present and (own % 2 == 1 or own != epoch)
+        def is_doubted(flight: Flight) -> bool:
+            if (routes := flight.routes) is None or routes is present:
+                return False
+            used = [routes.of(span.bucket) for span in flight.batch.spans] if routes.site else [routes]
+            owns = [
+                one.epochs.get(self._me, 0) for one in used if (one is routes) == (scope is self._cluster)
+            ]
+            return any(own % 2 == 1 or own != epoch for own in owns)
 
         self._earlier.doubt(is_doubted)
-
-    # Other nodes.
 
     def _others(self, *, are_up: bool) -> list[NodeId]:
         pairs = zip(self._view.nodes, self._view.up, strict=True)
         return [node for node, is_up in pairs if is_up == are_up and node != self._me]
-
-    def _is_majority(self, others: Collection[NodeId]) -> bool:
-        return is_node_majority([self._me, *others], self._view.nodes)
-
-    def _linking_ns(self) -> int:
-        """The time within which a link to a healthy node comes up."""
-        return self._timeout_ns + _LINK_ROUND_TRIPS * self._links.slowest_ns()
-
-    def _suspects(self, now_ns: int) -> list[NodeId]:
-        """The nodes that this one passes over now. Without a majority it may be the one that is cut off."""
-        agreement, up = self._agreement, self._others(are_up=True)
-        if self._view.me < 0 or not self._is_majority([one for one in up if not self.is_silent(one)]):
-            self._awaited = {}
-            return []
-        down = [one for one in self._others(are_up=False) if not agreement.terms.is_passed_over(one)]
-        suspects = [one for one in self._overdue if one in up]
-        # The links of a node that starts or wakes come and go one by one, while all other nodes are well.
-        is_in, last = not self.is_passed_over, agreement.choice.view
-        self._note_stall(now_ns)
-        is_sure = is_in and now_ns - self._woke_ns > self._timeout_ns
-        for node in down:
-            was_up = node in last.nodes and last.up[last.nodes.index(node)]
-            if (is_sure and was_up) or not any(node in agreement.told[one].reached for one in up):
-                suspects.append(node)
-        awaited = [*down, *(agreement.lagging() if agreement.earlier and is_in else ())]
-        self._awaited = {node: self._awaited.get(node, now_ns) for node in awaited}
-        if awaited:
-            since_ns = now_ns - self._linking_ns()
-            suspects += [node for node, at_ns in self._awaited.items() if at_ns < since_ns]
-        return suspects
-
-    def _must_wait(self, now_ns: int) -> bool:
-        """Whether gained keys wait. A passed-over node gets a moment, too, as it may coordinate some keys."""
-        if self._agreement.lagging():
-            return True
-        if now_ns - self._changed_ns > self._patience_ns + 3 * self._links.slowest_ns():
-            return False
-        return not all(
-            self._agreement.agrees(one) or self.is_silent(one) for one in self._others(are_up=True)
-        )
-
-    def _choice(self, terms: Terms, is_mixed: bool) -> Choice:
-        view = self._view
-        if is_mixed:
-            return Choice(view, self._degraded(), modes=self._modes)
-        up, down = self._others(are_up=True), self._others(are_up=False)
-        # Links come up one by one. The first may lead to a fallback, and that is no side of a split yet.
-        is_linking = bool(up) and self._now_ns() - self._first_link_ns < self._linking_ns()
-        waits = is_linking or self._is_majority(up)
-        missing = [one for one in down if waits and not terms.is_passed_over(one)]
-        passed_over = filter(terms.is_passed_over, [*up, self._me])
-        peers = self._peer_views()
-        reached = {self._me: tuple(self._reached())} if view.me >= 0 else {}
-        reached |= {peer: told.reached for peer, told in peers.items()}
-        topology = topology_of(reached, distances(down, peers.values(), len(view.nodes)), terms)
-        return Choice(view, frozenset(passed_over), frozenset(missing), self._modes, topology)
-
-    def _peer_views(self) -> dict[NodeId, ToldView]:
-        """The views of the nodes that are up. An overdue node counts, as it may still confirm updates."""
-        told = self._agreement.told
-        return {peer: told[peer] for peer in self._others(are_up=True) if peer in told}
 
     def _degraded(self) -> frozenset[NodeId]:
         """The linked nodes that take no writes or stop. An earlier version says so by gossip."""
@@ -413,8 +389,6 @@ class Takeover:
         gossiped = self._health.member_health.degraded - told.keys()
         own = [self._me] * self._is_degraded
         return gossiped.union(own, [node for node, one in told.items() if one.is_degraded])
-
-    # This node.
 
     @property
     def _own_reason(self) -> str:
@@ -424,112 +398,77 @@ class Takeover:
     @property
     def _is_degraded(self) -> bool:
         """A stopping node ends its updates first, because an earlier version takes them over at once."""
-        return self._health.trouble is not None or (
-            self._health.is_stopping and self._heard.get(self._me, 0) % 2 == 1
-        )
-
-    def _step_aside_or_return(self, now_ns: int) -> None:
-        is_unwell, epoch = bool(self._own_reason), self._heard.get(self._me, 0)
-        if epoch % 2 == 0:
-            wants_out = is_unwell and not self._view.alone
-            if wants_out and not self._is_leaving:
-                self._earlier.add()
-                self._earlier.look()
-            self._is_leaving = wants_out and not self._earlier.is_empty
-            if wants_out and not self._is_leaving:
-                self._heard = passing_over(self._heard, [self._me])
-            return
-        self._is_leaving = False
-        if not self._view.alone and (is_unwell or not self._is_in_touch()):
-            self._absence.note_unwell(now_ns)
-        elif self.is_passed_over and (
-            self._is_needed() or self._absence.is_over(now_ns, is_behind=self._is_behind())
-        ):
-            self._heard = merged(self._heard, {self._me: epoch + 1})
-            self._absence.end(now_ns)
-
-    def _reached(self) -> list[NodeId]:
-        return [node for node in self._others(are_up=True) if node not in self._overdue]
-
-    def _is_in_touch(self) -> bool:
-        """Whether this node reaches all nodes that its peers reach, and knows what those that are in know."""
-        terms, reached = self._terms(self._heard), self._reached()
-        known = {*reached, self._me}
-        return bool(reached) and all(
-            self._me in told.reached
-            and known.issuperset(told.reached)
-            and (told.terms.has_facts_of(terms) or terms.is_passed_over(node))
-            for node, told in self._agreement.told.items()
-            if node in reached
-        )
-
-    def _is_needed(self) -> bool:
-        """Whether some key may have no primary that is in."""
-        others = [node for node in self._view.nodes if node_of(node) != node_of(self._me)]
-        demoted = {*map(node_of, filter(self._agreement.terms.is_passed_over, others))}
-        return len(demoted) >= min(2, len({*map(node_of, others)}))
-
-    def _is_behind(self) -> bool:
-        return not self.is_complete() or any(self._me in one.hinted for one in self._agreement.told.values())
+        return self._health.trouble is not None or (self._health.is_stopping and self.is_passed_over)
 
     # The effects.
 
-    def _tell(self) -> None:
-        terms = self._agreement.terms
-        reason = (self._own_reason or self._absence.reason) if self.is_passed_over else ""
-        if self._told is not None and self._told.reason and self._own_reason and self._told.is_degraded:
+    def _tell(self, now: Situation) -> None:
+        cluster, site, views = self._cluster, self._site, self._agreement.told
+        reason = (now.own_reason or cluster.absence.reason) if cluster.is_passed_over else ""
+        if self._told is not None and self._told.reason and now.own_reason and self._told.is_degraded:
             # The text of a trouble may have a figure that changes at each look.
             reason = self._told.reason
+        terms = [scope.agreement.terms for scope in self._scopes]
         told = ToldView(
-            terms,
+            terms[0],
             self._earlier.is_empty,
-            tuple(self._reached()),
-            tuple(sorted(filter(terms.is_passed_over, self._hints.waiting))),
+            tuple(now.reached),
+            tuple(
+                sorted(node for node in self._hints.waiting if any(it.is_passed_over(node) for it in terms))
+            ),
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
             self._is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
             distances=distances_to_report(
-                self._others(are_up=False), self._peer_views(), len(self._view.nodes)
+                now.down, {peer: views[peer] for peer in now.up if peer in views}, len(now.view.nodes)
             ),
+            site_epochs=site.agreement.terms.epochs,
+            site_order=site.order,
+            is_starting=site.is_starting,
         )
         if told != self._told:
             self._told = told
             self._links.tell_view(encode(told))
 
-    def _publish(self, is_mixed: bool) -> None:
+    def _publish(self, now: Situation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
-        agreement, health = self._agreement, self._health
-        choice, degraded = agreement.choice, self._degraded()
-        routes = Routes(
-            choice,
-            agreement.earlier,
-            (choice.passed_over - {self._me}) | degraded,
-            self._is_leaving,
-            not is_mixed,
-            frozenset() if is_mixed else agreement.disagreeing(),
-            agreement.terms.epochs,
-            agreement.terms.layout if is_mixed else agreement.tag,
-            *self._refill_counts(),
-        )
+        health, passed_over, degraded = self._health, self._agreement.choice.passed_over, self._degraded()
+        site = self._routes_of(self._site, now, degraded, None) if self._site in self._scopes else None
+        routes = self._routes_of(self._cluster, now, degraded, site)
         health.troubled = degraded
-        if choice.passed_over != health.degraded:
-            health.degraded = choice.passed_over
+        if passed_over != health.degraded:
+            health.degraded = passed_over
         if routes != self._batches.routes:
             self._batches.on_routes(routes)
-            if self.is_passed_over:
+            if any(scope.is_passed_over for scope in self._scopes):
                 self.on_demoted()
             self.retry_held()
-        self._report_health(is_mixed)
+        self._report_health(now.is_mixed)
 
-    def _refill_counts(self) -> tuple[int, int]:
-        """``Routes.refilling`` and ``Routes.unreached``. A node holds one replica of a key at most."""
-        told, reached = self._agreement.told, self._reached()
-        refilling = [node for node in reached if node in told and told[node].is_refilling]
+    def _routes_of(
+        self, scope: Scope, now: Situation, degraded: frozenset[NodeId], site: Routes | None
+    ) -> Routes:
+        agreement, told = scope.agreement, self._agreement.told
+        refilling = [node for node in now.reached if node in told and told[node].is_refilling]
         refilling += [self._me] * self._is_refilling
-        unreached = {*self._view.nodes} - {*reached, self._me} if refilling else ()
-        return len({*map(node_of, refilling)}), len({*map(node_of, unreached)})
+        unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
+        # The shift keeps equal tags of the two scopes from cancelling out.
+        tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
+        return Routes(
+            agreement.choice,
+            agreement.earlier,
+            (agreement.choice.passed_over - {self._me}) | degraded,
+            scope.is_leaving,
+            not now.is_mixed,
+            frozenset() if now.is_mixed else agreement.disagreeing(),
+            agreement.terms.epochs,
+            agreement.terms.layout if now.is_mixed else tag,
+            frozenset(refilling),
+            len({*map(node_of, unreached)}),
+            site,
+        )
 
     def retry_held(self) -> None:
         """Resume all held commands, because their routes may have changed."""

@@ -166,7 +166,8 @@ class Client:
             connection.abort("is closed by the client")
 
     def _draw_nodes(self) -> list[str]:
-        names = self._rng.sample(list(self._trial.ports), len(self._trial.ports))
+        names = self._trial.nodes_of(self._greeting.bucket.decode())
+        names = self._rng.sample(names, len(names))
         return sorted(names, key=lambda name: name != self.preferred_node)[:_NODES_TRIED]
 
     def _timeout_s(self) -> float:

@@ -17,12 +17,15 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.sim.laws.buckets import draw_buckets
 from sadik.sim.laws.nemesis import ACTS, AIMED
 from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, Episode, TrialPlan
+from sadik.sim.laws.sites import SHAPES, across_sites
 from sadik.sim.laws.steps import STEPS
 from sadik.sim.laws.workloads import WORKLOADS
 
 _NODES: Final = (1, 1, 2, 2, *[3] * 28, *[4] * 12, *[5] * 4, 6, 7)
 _PROCESSES: Final = (*[()] * 16, (2, 1, 1), (1, 1, 3), (1, 2, 2))
 _SITES: Final = (*[0] * 8, 2, 3)
+_ACROSS_SITES: Final = 0.25
+"""The share of the trials whose buckets have properties of sites."""
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
@@ -67,6 +70,9 @@ def draw_trial(seed: int) -> TrialPlan:
     workloads = list(dict.fromkeys(rng.choices(names, weights, k=rng.choice((1, 1, 2, 2, 2, 4)))))
     waits_long = has_shipped_times and rng.random() < 0.06
     nodes = rng.choice(_NODES)
+    # This generator leaves the other trials as they are.
+    of_sites = random.Random(f"sites {seed}")
+    shape = of_sites.choice(SHAPES) if of_sites.random() < _ACROSS_SITES else None
     plan = TrialPlan(
         seed=seed,
         nodes=nodes,
@@ -81,8 +87,10 @@ def draw_trial(seed: int) -> TrialPlan:
         pages=rng.getrandbits(30) if rng.random() < 0.6 else 0,
         aftermath_s=_FORGETTING_S if waits_long else 2.0,
     )
+    if shape is not None:
+        plan = replace(plan, nodes=shape[0], sites=shape[1], processes=plan.processes * (shape[0] < 5))
     rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
-    if nodes > REPLICAS + 1 or plan.processes:
+    if plan.nodes > REPLICAS + 1 or plan.processes:
         # The cost of a trial grows with the square of its processes.
         rounds = range(1)
     episodes = tuple(episode for _ in rounds for episode in _draw_episodes(rng, plan))
@@ -92,7 +100,8 @@ def draw_trial(seed: int) -> TrialPlan:
         for fault, name in _SENSITIVE_WORKLOADS.items()
         if fault in faults and name not in workloads and rng.random() < 0.6
     ]
-    return replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
+    plan = replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
+    return plan if shape is None else across_sites(of_sites, plan)
 
 
 def decode_trial(text: str) -> TrialPlan:

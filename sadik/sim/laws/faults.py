@@ -18,6 +18,7 @@ from sadik.sim.laws.machines import Machines
 from sadik.sim.laws.operator import Operator
 from sadik.sim.laws.outages import Outages, Path
 from sadik.sim.laws.plan import REPLICAS
+from sadik.sim.laws.sites import has_lone_copies
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 
@@ -25,6 +26,7 @@ _LOSING_FAULTS: Final = ("flip", "sync_failed")
 _ROUND_TRIPS_MS: Final = (20, 100, 200, 200, 600, 1500)
 _BREAKING_MS: Final = 600
 """A link may time out when its round trip jumps to this."""
+_THIN_BYTES_PER_S: Final = (4000, 20_000, 250_000)
 _LEAP_MS: Final = 600_000
 
 
@@ -39,6 +41,7 @@ class Faults:
         self.operator = Operator(trial)
         self._trial, self._machines = trial, machines
         self._outages = Outages(trial)
+        self._outages.judge_sites()
         self._busy: set[str] = set()
         self._hurt: set[str] = set()
         """The nodes whose disks may give them a reason to end."""
@@ -93,6 +96,8 @@ class Faults:
     def _may_lose(self, name: str) -> bool:
         """Whether a node may lose data now. If so, no other may until the cluster is repaired."""
         if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
+            return False
+        if has_lone_copies(self._trial):
             return False
         self._loser = name
         # After a wipe alone, reads ask a further replica.
@@ -233,6 +238,32 @@ class Faults:
             await (self._trial.wait(0.4) if rng.random() < 0.25 else self._past_timeouts(rng))
         return len(self._trial.ports) > 1
 
+    def _between_sites(self, rng: random.Random) -> list[Path]:
+        """The paths between one site and all others, or sometimes just one other."""
+        sites = self._trial.sites
+        first, *others = rng.sample(sorted({*sites.values()}), self._trial.plan.sites) or [""]
+        ends = {first, *others[: rng.choice((1, 2, 2))]}
+        pairs = {path: {sites[name] for name in path} for path in permutations(sites, 2)}
+        return [path for path, pair in pairs.items() if first in pair and len(pair & ends) == 2]
+
+    async def cut_site(self, rng: random.Random) -> bool:
+        """Cut the links between sites for long enough that other faults strike meanwhile."""
+        with self._outages.during(paths := self._between_sites(rng)), self._cut(paths):
+            await self._trial.wait(rng.choice((0, 2, 4)))
+            await self._past_timeouts(rng)
+        return bool(paths)
+
+    async def thin_link(self, rng: random.Random) -> bool:
+        """Take most of the bandwidth between sites away. Links may then time out."""
+        with self._outages.during(paths := self._between_sites(rng)):
+            bytes_per_s = rng.choice(_THIN_BYTES_PER_S)
+            for path in paths:
+                self._machines.narrow(*path, bytes_per_s)
+            await self._past_timeouts(rng)
+            for path in paths:
+                self._machines.narrow(*path, 0)
+        return bool(paths)
+
     async def break_links(self, rng: random.Random, target: str = "") -> bool:
         """Break any subset of the links, or most links of one node. Some break in only one direction."""
         links = list(combinations(self._trial.ports, 2))
@@ -280,7 +311,7 @@ class Faults:
     async def full_memory(self, rng: random.Random) -> None:
         """Fill the memory of one node, or of all."""
         names = list(self._trial.ports) if rng.random() < 0.3 else [rng.choice(list(self._trial.ports))]
-        self._outages.note_refusals()
+        self._outages.note_refusals(names)
         for name in names:
             self._machines.fill_memory(name, rng.choice((1.05, 1.2)))
         await self._a_while(rng)

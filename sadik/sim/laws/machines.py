@@ -56,6 +56,9 @@ class Machines(Protocol):
     def delay(self, sender: str, receiver: str, delay_ms: float) -> None:
         """Set the latency of one direction of a link."""
 
+    def narrow(self, sender: str, receiver: str, bytes_per_s: int) -> None:
+        """Limit the bandwidth of one direction of a link. 0 ends that. Only trials with sites need this."""
+
     def set_clock(self, name: str, offset_ms: int) -> None: ...
 
     def leap(self, passed_ms: int) -> None:

@@ -44,8 +44,11 @@ ACTS: Final = {
     "properties": 2,
     "restore": 3,
     "repair": 1,
+    "cut_site": 0,
+    "thin_link": 0,
+    "move_home": 0,
 }
-"""The weight of each kind of act. ``Nemesis`` has a method of the same name."""
+"""The weight of each kind of act. ``Nemesis`` has a method for each. ``sites.py`` adds the last ones."""
 AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}
 """The weights of the faults that can be aimed at a protocol step. Their methods also take the target."""
 
@@ -111,7 +114,8 @@ class Nemesis(Faults):
         """Wait until the cluster has recovered, and repair it if data may be lost. False if it is trapped."""
         trial = self._trial
         obstacle = await self._retire() or await self.operator.wait_recovered()
-        if not obstacle and (repairs or self._loser or trial.sloppy.is_open):
+        sloppy = trial.sloppy, *trial.strayed.values()
+        if not obstacle and (repairs or self._loser or any(periods.is_open for periods in sloppy)):
             obstacle = await self.operator.repair()
         if obstacle:
             trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
@@ -121,8 +125,11 @@ class Nemesis(Faults):
         for bucket in self._removed_buckets:
             if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:
                 trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
-        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted, *trial.cut_off.values()):
+        for periods in (trial.troubled, *sloppy, trial.split, trial.muted, *trial.cut_off.values()):
             periods.close(trial.now_ms())
+        if trial.strayed:
+            self._outages.note_relinked()
+            self._outages.judge_sites()
         return True
 
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
@@ -222,14 +229,14 @@ class Nemesis(Faults):
         staying = [name for name in await self.operator.layout_nodes() or () if name not in self._leaving]
         if len(staying) <= REPLICAS:
             return False
-        self._leaving.add(name := rng.choice(staying))
+        self._note_leaving(name := rng.choice(staying))
         return await self._change_layout({"action": "leave", "node": name}, rng)
 
     async def replace(self, rng: random.Random) -> bool:
         """Replace a node that is up, or one that has died."""
         if not self._spares or not (name := self._victim(rng)) or name in self._leaving | self._joining:
             return False
-        self._leaving.add(name)
+        self._note_leaving(name)
         is_dead = rng.random() < 0.5 and self._may_lose(name)
         async with self._holding(*[name] * is_dead):
             if is_dead:
@@ -239,6 +246,11 @@ class Nemesis(Faults):
             if is_dead and name not in (await self.operator.layout_nodes() or [name]):
                 del self._trial.ports[name]
         return is_committed
+
+    def _note_leaving(self, name: str) -> None:
+        self._leaving.add(name)
+        self._trial.leavers.add(name)
+        self._outages.judge_sites()
 
     async def _retire(self) -> str:
         """Stop and remove the nodes that have left the layout. Returns the obstacle that remains."""
@@ -330,7 +342,16 @@ class Nemesis(Faults):
         bucket, properties = rng.choice(plan.buckets), rng.choice(_PROPERTIES)
         if plan.sites and rng.random() < 0.6:
             properties = {"n": {f"z{site}": 2 for site in range(plan.sites)}}
-        return await self.operator.set_properties(bucket.name, properties)
+        # The checks of a bucket with ``local`` quorums depend on its replicas.
+        return bucket.name not in self._trial.strayed and await self.operator.set_properties(
+            bucket.name, properties
+        )
+
+    async def move_home(self, rng: random.Random) -> bool:
+        """Give each bucket that has a home another one."""
+        buckets = [one.name for one in self._trial.plan.buckets if "home" in one.properties]
+        homes = {name: {"home": f"z{rng.randrange(self._trial.plan.sites)}"} for name in buckets}
+        return any(await asyncio.gather(*map(self.operator.set_properties, homes, homes.values())))
 
     async def restore(self, rng: random.Random) -> bool:
         """Merge the trial's backup into the cluster."""

@@ -6,10 +6,11 @@ import math
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, permutations
 from typing import Final
 
 from sadik.sim.laws.plan import REPLICAS
+from sadik.sim.laws.sites import quorums_intersect
 from sadik.sim.laws.trial import Trial
 
 Path = tuple[str, str]
@@ -19,17 +20,14 @@ _RELINK_BEATS: Final = 2
 """Links may stay down for this long after a fault has ended."""
 
 
-def has_connected_majority(nodes: Collection[str], broken: Collection[Path]) -> bool:
-    """Whether a majority of each key's replicas are connected, over any number of hops.
-
-    Any two nodes may be most of a key's replicas, so only one may be cut off. A link needs both directions.
-    """
+def cut_off(nodes: Collection[str], broken: Collection[Path]) -> set[str]:
+    """The nodes outside the largest connected set, over any number of hops. A link needs both directions."""
     components = {node: {node} for node in nodes}
     for node, other in combinations(nodes, 2):
         if (node, other) not in broken and (other, node) not in broken:
             joined = components[node] | components[other]
             components |= dict.fromkeys(joined, joined)
-    return max(map(len, components.values())) >= len(nodes) - 1
+    return {*nodes} - max(components.values(), key=len)
 
 
 @dataclass(slots=True)
@@ -64,10 +62,15 @@ class Outages:
         for name in hubs:
             trial.cut_off[name].open(now_ms)
         self._outages.append(outage := _Outage(paths))
-        self.note_refusals()
         broken = {path for outage in self._outages for path in outage.paths}
-        if self.has_fallbacks and not has_connected_majority(trial.ports, broken):
+        # Any two nodes may be most of a key's replicas, so only one may be cut off.
+        is_split = len(cut_off(trial.ports, broken)) > 1
+        if self.has_fallbacks and is_split:
             trial.split.open(now_ms)
+        # With several sites, no fallback counts while most primaries are connected.
+        if is_split or len({trial.sites.get(name) for name in trial.staying}) < 2:
+            self._note_fallbacks()
+        self.judge_sites()
         yield
         outage.until_ms = trial.now_ms() + 1000 * _RELINK_BEATS * trial.plan.beat_s
 
@@ -75,12 +78,30 @@ class Outages:
         """Forget the outages that have ended, because their links are known to be up."""
         self._outages = [outage for outage in self._outages if outage.until_ms == math.inf]
 
-    def note_refusals(self) -> None:
-        """A primary may take no writes, so a fallback may acknowledge them in its place."""
+    def judge_sites(self, refusing: Collection[str] = ()) -> None:
+        """Open the periods of the buckets whose ``local`` quorums may not intersect now."""
+        trial, now_ms = self._trial, self._trial.now_ms()
+        broken = {path for outage in self._outages if outage.until_ms > now_ms for path in outage.paths}
+        broken |= {path for path in permutations(trial.ports, 2) if not {*path}.isdisjoint(refusing)}
+        apart = cut_off(trial.ports, broken)
+        for bucket in trial.plan.buckets:
+            if bucket.name not in trial.strayed:
+                continue
+            if (bucket.is_shared and not trial.is_over) or not quorums_intersect(
+                trial, bucket, apart, broken
+            ):
+                trial.strayed[bucket.name].open(now_ms)
+
+    def note_refusals(self, names: Collection[str]) -> None:
+        """Some primaries may take no writes, so other nodes may acknowledge them in their place."""
+        self._note_fallbacks()
+        self.judge_sites(names)
+
+    def _note_fallbacks(self) -> None:
         if self.has_fallbacks:
             self._trial.sloppy.open(self._trial.now_ms())
 
     def note_loss(self) -> None:
         """A quorum may count a replica that has lost data."""
-        self._trial.split.open(self._trial.now_ms())
-        self._trial.sloppy.open(self._trial.now_ms())
+        for periods in (self._trial.split, self._trial.sloppy, *self._trial.strayed.values()):
+            periods.open(self._trial.now_ms())

@@ -31,12 +31,19 @@ class BucketPlan:
         placements: The keys of ``PLACEMENTS`` that the workloads can live with. The bucket begins with the
             first.
         properties: Its further properties at the beginning.
+        site: The site of its clients; empty if they use all nodes.
     """
 
     name: str
     workloads: tuple[str, ...]
     placements: Annotated[tuple[str, ...], Meta(min_length=1)] = ("slots",)
     properties: dict[str, Any] = field(default_factory=dict)
+    site: str = ""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether clients at several sites each have their own order."""
+        return self.properties.get("w") == "local" and not (self.site or "home" in self.properties)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,5 +138,6 @@ class TrialPlan:
         lines[0] += f", processes {'+'.join(map(str, self.processes))}" if self.processes else ""
         for one in self.buckets:
             properties = "".join(f" {name}={value}" for name, value in one.properties.items())
-            lines.append(f"bucket {one.name} ({one.placements[0]}{properties}): {', '.join(one.workloads)}")
+            clients = ", ".join(one.workloads) + f" at {one.site}" * bool(one.site)
+            lines.append(f"bucket {one.name} ({one.placements[0]}{properties}): {clients}")
         return lines + [f"then {', '.join(map(str, one.acts))}" for one in self.episodes]

@@ -18,6 +18,9 @@ async def run_trial(trial: Trial, machines: Machines) -> None:
     """Run a trial on a formed cluster whose nodes are starting, and complete its verdict."""
     plan = trial.plan
     trial.ports = {name: machines.ports(name) for name in machines.names[: plan.nodes]}
+    trial.sites = {
+        name: f"z{number % plan.sites}" for number, name in enumerate(machines.names) if plan.sites
+    }
     nemesis = Nemesis(trial, machines)
     supervisor = asyncio.ensure_future(nemesis.supervise())
     workloads = [

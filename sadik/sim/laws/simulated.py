@@ -32,6 +32,7 @@ from sadik.sim.loop import PROCESS, Process, SimulationError, VirtualLoop, run
 from sadik.sim.nemesis import Nemesis
 from sadik.sim.node import HTTP_PORT, SimNode
 from sadik.sim.outside import true_ms
+from sadik.sim.path import Weather
 from sadik.sim.plan import Disturbance
 from sadik.sim.run import capture_logs, without_gc
 from sadik.sim.shape import DIRECTORY, Shape, shipped
@@ -169,6 +170,11 @@ class SimulatedMachines:
         for hosts in product(self._hosts(sender), self._hosts(receiver)):
             path = network.path(*hosts)
             path.draw_s = lambda: delay_ms / 1000 + network.rng.expovariate(1 / _LEAST_LATENCY_S)
+
+    def narrow(self, sender: str, receiver: str, bytes_per_s: int) -> None:
+        for hosts in product(self._hosts(sender), self._hosts(receiver)):
+            path = self._cluster.network.path(*hosts)
+            path.weather = replace(path.weather, bytes_per_s=bytes_per_s or Weather().bytes_per_s)
 
     def set_clock(self, name: str, offset_ms: int) -> None:
         for node in self._processes[name]:

@@ -68,6 +68,9 @@ class Trial:
             fallback may answer, or a replica has lost its data.
         split: The periods in which even an update may miss another one, because fallbacks may answer for most
             of a key's primaries, or a replica has lost its data.
+        strayed: By bucket with ``local`` quorums, the periods in which those may not intersect.
+        sites: The site of each machine; empty without sites.
+        leavers: The nodes that have been told to leave the layout at any time.
         muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
             that knows of the event, or a bucket is copied.
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
@@ -90,6 +93,10 @@ class Trial:
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.muted = Periods()
+        self.strayed = {one.name: Periods() for one in plan.buckets if one.properties.get("r") == "local"}
+        self.sites: dict[str, str] = {}
+        self.leavers: set[str] = set()
+        self._buckets = {one.name: one for one in plan.buckets}
         self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
@@ -124,13 +131,34 @@ class Trial:
         if self.tell is not None:
             self.tell(text)
 
+    @property
+    def staying(self) -> list[str]:
+        """The machines of a trial with sites that have been in every layout."""
+        return [name for name in list(self.sites)[: self.plan.nodes] if name not in self.leavers]
+
+    def nodes_of(self, bucket: str) -> list[str]:
+        """The nodes that the clients of a bucket use. Final checks must see their own writes."""
+        site = self._buckets[bucket].site if bucket in self._buckets else ""
+        if self.is_over and bucket in self._buckets and self._buckets[bucket].is_shared:
+            site = f"z{self.plan.seed % max(self.plan.sites, 1)}"
+        return [name for name in self.ports if self.sites.get(name) == site] or list(self.ports)
+
+    def _meets(self, periods: Periods, bucket: str, start_ms: float, end_ms: float) -> bool:
+        """Whether a time meets the periods of the whole cluster, or those that a bucket has instead."""
+        if bucket in self.strayed:
+            if self.strayed[bucket].meets(start_ms, end_ms):
+                return True
+            if self._buckets[bucket].properties["w"] == "local":
+                return False
+        return bucket in self.ever_plain and periods.meets(start_ms, end_ms)
+
     def is_sloppy(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether a request to a bucket may have missed an acknowledged write."""
-        return bucket in self.ever_plain and self.sloppy.meets(start_ms, end_ms)
+        return self._meets(self.sloppy, bucket, start_ms, end_ms)
 
     def is_split(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether a request to a bucket may have been served without a majority of its key's primaries."""
-        return bucket in self.ever_plain and self.split.meets(start_ms, end_ms)
+        return self._meets(self.split, bucket, start_ms, end_ms)
 
     def must_order(self, bucket: str, start_ms: float, end_ms: float) -> bool:
         """Whether the acknowledged updates of some time must have one order."""

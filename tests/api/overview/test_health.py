@@ -65,12 +65,12 @@ def test_others_stand_in_for_replicas_that_are_down() -> None:
 
 
 def test_majority_is_counted_in_each_site() -> None:
-    """A site that has lost its majority refuses, whatever the others have."""
+    """A site that has lost its majority refuses ``each``. For ``local`` another site stands in."""
     layout = layout_of(nodes_of(6, zones=2, hosts=6), replicas=6)
     properties = BucketProperties(n="z0=3,z1=3", r="local", w="each")
     assert quorum_sizes_of(properties, None, 6).r < 0
     assert seen(layout, 2, buckets=(properties,)) == DataHealth(0, 64, 0, 0, 0)
-    assert seen(layout, 2, 4, buckets=(properties,)) == DataHealth(0, 0, 64, 1, 1)
+    assert seen(layout, 2, 4, buckets=(properties,)) == DataHealth(0, 0, 64, 0, 1)
 
 
 def test_writes_ask_both_sides_while_data_moves() -> None:

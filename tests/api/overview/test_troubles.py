@@ -25,6 +25,7 @@ def well() -> Nodes:
             "state": "alive",
             "in_layout": True,
             "host": f"host of {name}",
+            "zone": "default",
             "since_ms": NOW_MS - HOUR_MS,
             "missing": "",
             "report": {

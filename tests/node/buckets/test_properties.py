@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.node.buckets.properties import BucketProperties, are_updates_anywhere, check_properties
+from sadik.node.buckets.properties import (
+    BucketProperties,
+    are_updates_anywhere,
+    check_properties,
+    has_several_coordinators,
+)
 
 
 @pytest.mark.parametrize(
@@ -24,8 +29,10 @@ def test_a_refusal_names_the_property(given, refusal):
         check_properties(BucketProperties(**given))
 
 
-def test_local_writes_have_their_updates_done_anywhere():
-    assert [are_updates_anywhere(BucketProperties(w=w)) for w in (None, "each", "local")] == [
+def test_local_writes_have_one_coordinator_in_each_site_unless_the_bucket_has_a_home():
+    assert not are_updates_anywhere(BucketProperties(w="local"))
+    assert not has_several_coordinators(BucketProperties(w="local", home="ams"))
+    assert [has_several_coordinators(BucketProperties(w=w)) for w in (None, "each", "local")] == [
         False,
         False,
         True,

@@ -48,7 +48,32 @@ def test_a_whole_collection_needs_a_majority_of_its_own_site_or_of_each() -> Non
     layout = layout_of(nodes_of(6, zones=2), replicas=6)
     view = View(1, layout, layout.names[0], layout.names, ("z0", "z1"))
     targets = view.targets(6)
-    need, nodes = selection.read_quorum(targets, 0, quorum.LOCAL)
+    need, nodes = selection.read_quorum(targets, 0, quorum.LOCAL, selection.nearest_quorums(targets))
     assert (need, sorted(nodes)) == (2, [0, 2, 4])
-    need, nodes = selection.read_quorum(targets, 0, quorum.EACH)
+    need, nodes = selection.read_quorum(targets, 0, quorum.EACH, None)
     assert (need, sorted(nodes)) == (5, [0, 1, 2, 3, 4, 5])
+
+
+@pytest.mark.parametrize(
+    ("copies", "down", "voters", "need"),
+    [
+        ("z0=3,z1=2", "", "aaa", 2),
+        ("z0=3,z1=2", "0", "aa", 2),
+        ("z0=3,z1=2", "02", "abb", 2),
+        ("z0=2,z1=2", "", "aab", 2),
+        ("z0=2,z1=2", "135", "aa", 2),
+        ("z0=2,z1=2", "0135", "aa", 2),
+        ("z0=1,z1=2", "", "a", 1),
+    ],
+)
+def test_a_witness_then_local_fallbacks_and_then_other_sites_complete_a_local_quorum(
+    copies, down, voters, need
+):
+    """The even nodes are in this node's site ``a``."""
+    layout = layout_of(nodes_of(6, zones=2))
+    up = [name for number, name in enumerate(layout.names) if str(number) not in down]
+    targets = View(1, layout, layout.names[4], up, ("z0", "z1")).targets(copies)
+    local = selection.nearest_quorums(targets)
+    for partition in range(layout.partitions):
+        found, nodes = selection.read_quorum(targets, partition, quorum.LOCAL, local)
+        assert (found, "".join(sorted("ab"[number % 2] for number in nodes))) == (need, voters)

@@ -55,8 +55,9 @@ class Takers:
         found = {partition: view.preference(partition, 2) for partition in range(1 << view.partition_bits)}
         return {partition: nodes for partition, nodes in found.items() if NodeId(name) not in nodes}
 
-    async def bring(self, name: str, version: int = VERSION) -> Mapping[int, frozenset[NodeId]]:
-        return await self.copies[name].bring(version, 2, self.sources(name))
+    async def bring(self, name: str, version: int = VERSION, sources=None) -> Mapping[int, frozenset[NodeId]]:
+        sites = dict.fromkeys(self.cluster.names, 0)
+        return await self.copies[name].bring(version, 2, sources or self.sources(name), sites, {})
 
     async def bring_all(self, name: str) -> None:
         """Until everything was compared with everybody."""

@@ -44,7 +44,7 @@ def test_an_old_replica_that_stays_one_is_compared_only() -> None:
             view = made.node("n3").members.view
             mine = {p: view.preference(p, 2) for p in range(16) if NodeId("n3") in view.preference(p, 2)}
             await made.pass_s(3)
-            assert await takers.copies["n3"].bring(VERSION, 2, mine) == {p: frozenset(mine[p]) for p in mine}
+            assert await takers.bring("n3", sources=mine) == {p: frozenset(mine[p]) for p in mine}
             assert not takers.asked
 
     run(story())
@@ -259,7 +259,7 @@ def test_values_that_go_to_an_old_replica_keep_to_the_rate_limit() -> None:
             await made.pass_s(3)
             made.node("n3").moves_pace.limit(50_000)
             began_s = made.loop.time()
-            await takers.copies["n3"].bring(VERSION, 2, {partition_of(made, key): ["n2", "n3"]})
+            await takers.bring("n3", sources={partition_of(made, key): ["n2", "n3"]})
             assert made.holds("n2", key, TWO)
             assert made.loop.time() - began_s > 1.5
 

@@ -31,6 +31,8 @@ def view_of(nodes, down=(), mark=1):
         up=tuple(node not in down for node in nodes),
         me=nodes.index("a") if "a" in nodes else -1,
         alone=tuple(nodes) == ("a",),
+        sites=(0,) * len(nodes),
+        site_names=("default",),
         layout=SimpleNamespace(mark=mark),
     )
 

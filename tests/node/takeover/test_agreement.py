@@ -1,6 +1,7 @@
 """A model of one key with the real rules: no two acknowledged updates miss each other.
 
 The value of the key is the set of updates that a replica knows. Links keep their order and take any time.
+In the scope of a site, ``c`` is the witness: it stores updates, but never coordinates, and is not awaited.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ NAMES = ("a", "b", "c")
 RULES = ("wait", "drain", "doubt")
 
 
-def view_of(name, layout):
+def view_of(name, layout, members):
     """Each layout has another order of the primaries."""
-    return SimpleNamespace(nodes=NAMES[layout % 3 :] + NAMES[: layout % 3], up=(True,) * 3, name=name)
+    first = layout % len(members)
+    return SimpleNamespace(nodes=members[first:] + members[:first], up=(True,) * len(members), name=name)
 
 
 def coordinator(choice):
@@ -39,7 +41,7 @@ class Update:
 class Node:
     def __init__(self, name, world):
         self.name, self.world, self.known = name, world, frozenset()
-        self.agreement = Agreement(name, Terms({}, 0, 0), Choice(view_of(name, 0)))
+        self.agreement = Agreement(name, Terms({}, 0, 0), Choice(view_of(name, 0, world.members)))
         self.under_way, self.earlier, self.told = set(), set(), None
 
     def step(self, epochs=None, layout=None):
@@ -49,13 +51,16 @@ class Node:
         )
         choice = agreement.choice
         if terms != before:
-            choice = Choice(view_of(self.name, terms.layout), frozenset(filter(terms.is_passed_over, NAMES)))
+            choice = Choice(
+                view_of(self.name, terms.layout, self.world.members),
+                frozenset(filter(terms.is_passed_over, NAMES)),
+            )
         change = agreement.adopt(terms, choice)
         if change is not Change.NONE and "drain" in self.world.rules:
             self.earlier |= self.under_way
         if change is Change.DOUBT:
             self.doubt()
-        if not agreement.lagging() or "wait" not in self.world.rules:
+        if not agreement.lagging(self.world.members) or "wait" not in self.world.rules:
             agreement.confirm()
         told = ToldView(terms, not self.earlier & self.under_way, (), (), False, "")
         if told != self.told:
@@ -118,7 +123,8 @@ class Node:
 
 
 class World:
-    def __init__(self, seed, rules):
+    def __init__(self, seed, rules, members):
+        self.members = members
         self.rng, self.rules, self.acknowledged = random.Random(seed), rules, []
         self.links = {pair: deque() for pair in permutations(NAMES, 2)}
         self.nodes = {name: Node(name, self) for name in NAMES}
@@ -141,7 +147,7 @@ class World:
             node, draw = self.nodes[rng.choice(NAMES)], rng.random()
             terms, busy = node.agreement.terms, [pair for pair, link in self.links.items() if link]
             if draw < 0.015:
-                node.step(passing_over(terms.epochs, [rng.choice(NAMES)]))
+                node.step(passing_over(terms.epochs, [rng.choice(self.members)]))
             elif draw < 0.06 and terms.is_passed_over(node.name):
                 node.step(merged(terms.epochs, {node.name: terms.epochs[node.name] + 1}))
             elif draw < 0.065:
@@ -159,12 +165,17 @@ class World:
         return all(one in other.saw or other in one.saw for one, other in combinations(self.acknowledged, 2))
 
 
-def test_no_two_acknowledged_updates_miss_each_other():
-    worlds = [World(seed, RULES) for seed in range(400)]
+SCOPES = pytest.mark.parametrize("members", [NAMES, NAMES[:2]], ids=["cluster", "site"])
+
+
+@SCOPES
+def test_no_two_acknowledged_updates_miss_each_other(members):
+    worlds = [World(seed, RULES, members) for seed in range(400)]
     assert [seed for seed, world in enumerate(worlds) if not world.is_right()] == []
     assert sum(len(world.acknowledged) for world in worlds) > 1000
 
 
+@SCOPES
 @pytest.mark.parametrize("missing", RULES)
-def test_each_rule_is_needed(missing):
-    assert not all(World(seed, set(RULES) - {missing}).is_right() for seed in range(1000))
+def test_each_rule_is_needed(missing, members):
+    assert not all(World(seed, set(RULES) - {missing}, members).is_right() for seed in range(1000))

@@ -30,9 +30,8 @@ class Coordinator:
         batch.digest, batch.set, batch.errors = digests.__getitem__, sets.__getitem__, self.errors
         view = view_of("abc", mark=5)
         view.partition_of, view.owners = lambda digest: 0, lambda *_: "abc"
-        self.flight = FakeFlight(
-            SimpleNamespace(view=view, epochs={"c": epochs[0]}), batch, is_exact=is_exact
-        )
+        routes = SimpleNamespace(view=view, epochs={"c": epochs[0]}, of=lambda bucket: routes)
+        self.flight = FakeFlight(routes, batch, is_exact=is_exact)
         batches = SimpleNamespace(
             node="a",
             view=view,

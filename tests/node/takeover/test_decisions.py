@@ -13,8 +13,9 @@ from sadik.config import ClusterConfig
 from sadik.env.listeners import Listeners
 from sadik.kernels import batch as columns
 from sadik.node.buckets.registry import BucketProperties
-from sadik.node.coordinator.routing import Choice, Routes
+from sadik.node.coordinator.routing import Choice, Mode, Routes
 from sadik.node.coordinator.touched import TouchedKeys
+from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.takeover.absence import OVERLOADED, STARTS, SUSPECTED
 from sadik.node.takeover.messages import Terms, ToldView
 from sadik.node.takeover.service import EPOCHS, Takeover
@@ -388,11 +389,16 @@ async def test_fences_travel_with_the_views_and_rise_with_new_terms():
 async def test_refilling_and_unreached_nodes_count_once_each():
     node = await healthy(["a", "b", "b~2", "c", "c~2", "d"])
     node.see(down=["c", "c~2"])
-    assert (node.routes.refilling, node.routes.unreached) == (0, 0)
+    assert (node.routes.refilling, node.routes.unreached) == (set(), 0)
     for peer in ("b", "b~2"):
         node.hear(peer, is_refilling=True)
     node.takeover.on_refill(is_under_way=True)
-    assert (node.routes.refilling, node.routes.unreached, node.told.is_refilling) == (2, 1, True)
+    assert (node.routes.refilling, node.routes.unreached, node.told.is_refilling) == (
+        {"a", "b", "b~2"},
+        1,
+        True,
+    )
+    assert node.routes.widened(QuorumSizes(1, 1, 0, 0), 5).r == 3
 
 
 @in_virtual_time
@@ -411,7 +417,7 @@ async def test_the_terms_follow_the_buckets_that_have_a_mode():
         node.takeover.on_bucket(b"0")
         digests.append(node.told.terms.buckets)
     assert [*map(digests.index, digests)] == [0, 0, 2, 2, 4, 5, 0]
-    assert node.routes.choice.modes == {b"kept": "one"}
+    assert node.routes.choice.modes == {b"kept": Mode("one")}
 
 
 @pytest.mark.parametrize("event", ["deadline", "answer", "routes", "overdue", "stop"])

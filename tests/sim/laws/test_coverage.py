@@ -8,12 +8,14 @@ from typing import get_args
 import msgspec
 import pytest
 
+from sadik.api.properties import decode_properties
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.node.buckets.properties import BucketProperties, Policy, check_properties, policy_of
 from sadik.sim.laws.buckets import draw_buckets
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.plan import PLACEMENTS, BucketPlan, Episode, TrialPlan
 from sadik.sim.laws.simulated import simulate
+from sadik.sim.laws.sites import across_sites
 from sadik.sim.laws.workloads import WORKLOADS
 from sadik.sim.laws.workloads.commands import Commands
 from sadik.sim.laws.workloads.examples import EXAMPLES, commands_of
@@ -42,10 +44,16 @@ def name_of(words):
 def buckets():
     """The workloads and the properties of many drawn buckets."""
     rng = random.Random(1)
+    drawn = [
+        one for _ in range(1500) for one in draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS)))
+    ]
+    drawn += across_sites(rng, TrialPlan(1, 4, tuple(drawn[:500]), (), sites=2)).buckets
     return [
-        (one.workloads, msgspec.convert(PLACEMENTS[one.placements[0]] | one.properties, BucketProperties))
-        for _ in range(1500)
-        for one in draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS)))
+        (
+            one.workloads,
+            decode_properties(msgspec.json.encode(PLACEMENTS[one.placements[0]] | one.properties)),
+        )
+        for one in drawn
     ]
 
 

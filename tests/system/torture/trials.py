@@ -169,7 +169,7 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
     for number in count(1000 * seed):
         episodes = []
         while (left := acts - sum(len(one.acts) for one in episodes)) > 0:
-            kinds = kinds or rng.sample(list(ACTS), len(ACTS))
+            kinds = kinds or rng.sample(drawn := [kind for kind in ACTS if ACTS[kind]], len(drawn))
             size = min(left, rng.randint(1, 3))
             drawn, kinds = kinds[:size], kinds[size:]
             episodes += episodes_of(rng, drawn)

@@ -7,6 +7,7 @@ import { links } from "./links.js";
 import { stateLabel } from "./members.js";
 import { moves, otherWork } from "./moves.js";
 import { pageOf } from "./node.js";
+import { siteMap } from "./sites.js";
 import { head, row, table } from "./tables.js";
 import { bytes, count, counted, duration, listed, milliseconds, plural, rate, share, time } from "./units.js";
 
@@ -21,6 +22,7 @@ export function clusterView(cluster) {
   return [
     !cluster.isSilent && verdict(overview),
     overview.links && links(cluster),
+    overview.sites.length > 0 && siteMap(overview),
     figures(overview.total),
     history(cluster),
     h(
@@ -35,7 +37,7 @@ export function clusterView(cluster) {
 
 function verdict({ troubles, nodes, exact = [] }) {
   // Dead nodes come first, because they explain the other troubles.
-  const worst = troubles.find(({ text }) => /^Nodes? .* (is|are) down$/.test(text)) ?? troubles[0];
+  const worst = troubles.find(({ text }) => /^(Nodes?|Site) .* (is|are) down( or cut off)?$/.test(text)) ?? troubles[0];
   const others = troubles.filter((one) => one !== worst);
   const up = nodes.filter((one) => one.state === "alive").length;
   const some = up === nodes.length ? `All ${up}` : `${up} of ${nodes.length}`;

@@ -4,6 +4,7 @@ import { h } from "./elements.js";
 import { keysHeld, memberOf, stateLabel } from "./members.js";
 import { moves } from "./moves.js";
 import { order, read } from "./node.js";
+import { owners } from "./owners.js";
 import { table } from "./tables.js";
 import { ring } from "./tokens.js";
 import { bytes, count, counted, duration, share } from "./units.js";
@@ -43,6 +44,7 @@ export function layoutView(cluster) {
           `Revert to layout ${overview.moves.base_version}`,
         ),
       holders(cluster),
+      owners(cluster.layout),
       ring(cluster),
     ),
     h(

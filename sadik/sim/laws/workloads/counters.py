@@ -38,7 +38,7 @@ class Counters(Workload):
     async def _count_everywhere(self, client: Client) -> None:
         """Raise all counters at all nodes at once, which exposes a key that has two coordinators."""
         commands = [increment for increment, _ in _COUNTERS.values()]
-        for calls in await asyncio.gather(*(client.pipeline(commands, node) for node in self.trial.ports)):
+        for calls in await asyncio.gather(*(client.pipeline(commands, node) for node in self.nodes)):
             for key, call in zip(_COUNTERS, calls, strict=True):
                 self._increments[key].append(call)
 

@@ -42,7 +42,9 @@ class Flushes(Workload):
 
     async def _flush(self) -> None:
         # A node that may lack links is the most likely one to get a flush wrong.
-        suspects = [name for name, periods in self.trial.cut_off.items() if periods.is_open]
+        suspects = [
+            name for name, periods in self.trial.cut_off.items() if periods.is_open and name in self.nodes
+        ]
         node = self.rng.choice([*suspects * 4, ""])
         for _ in range(_ATTEMPTS):
             if not (flush := await self.auditor("FLUSHDB", node=node)).refused:

@@ -31,7 +31,7 @@ class Orders(Workload):
     def threads(self) -> list[Thread]:
         return [
             self.repeat(partial(self._process, node), 0.8, self.client(is_impatient=True))
-            for node in self.trial.ports
+            for node in self.nodes
         ]
 
     async def _process(self, home: str, client: Client) -> None:
@@ -49,7 +49,7 @@ class Orders(Workload):
                 record = order.replaced if kind is STRING else order.added
                 record(await client.retry(*kind.add(order.key, state)), state)
             if not client.is_connected(home):
-                client.preferred_node = next(filter(client.is_connected, self.trial.ports), "")
+                client.preferred_node = next(filter(client.is_connected, self.nodes), "")
             await self.wait_for_clocks()
 
     async def finish(self) -> None:

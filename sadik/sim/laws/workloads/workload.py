@@ -10,7 +10,8 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from sadik.node.buckets.properties import BucketProperties, keeps_some_keys
+from sadik.api.properties import decode_properties
+from sadik.node.buckets.properties import keeps_some_keys
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger
@@ -49,7 +50,7 @@ class Workload(ABC):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         self.trial, self.bucket, self.rng = trial, bucket, rng
         (plan,) = (one for one in trial.plan.buckets if one.name == bucket)
-        self.properties = msgspec.convert(plan.properties, BucketProperties)
+        self.properties = decode_properties(msgspec.json.encode(plan.properties))
         self._is_flushed = "flushes" in plan.workloads
         self._ledgers: list[Ledger] = []
         self._clients: list[Client] = []
@@ -117,8 +118,12 @@ class Workload(ABC):
     def in_ms(self, beats: float) -> int:
         return round(1000 * beats * self.trial.plan.beat_s)
 
+    @property
+    def nodes(self) -> list[str]:
+        return self.trial.nodes_of(self.bucket)
+
     def any_node(self) -> str:
-        return self.rng.choice(list(self.trial.ports))
+        return self.rng.choice(self.nodes)
 
     def report(self, law: Law, text: str, *, must_hold: bool | None = None) -> None:
         """Report a violation, unless an evicted or flushed key explains it."""

@@ -1,0 +1,63 @@
+// The section "Sites": a map of the sites and their links, and the writes that each site owes the others.
+
+import { h } from "./elements.js";
+import { table } from "./tables.js";
+import { count, duration, milliseconds } from "./units.js";
+
+/** A link that lags by more than its round trip and this is drawn as a warning. */
+const LAG_MS = 1000;
+
+export function siteMap({ sites, nodes }) {
+  const places = sites.map((one, number) => {
+    const members = nodes.filter(({ zone }) => zone === one.site);
+    const up = members.filter(({ state }) => state === "alive").length;
+    const angle = Math.PI * (sites.length === 2 ? number - 0.5 : (2 * number) / sites.length);
+    return { ...one, up, all: members.length, x: 130 * Math.sin(angle), y: -100 * Math.cos(angle) };
+  });
+  const ways = places.flatMap((from) => places.filter((to) => to !== from).map((to) => way(from, to)));
+  const [top, bottom] = [Math.min, Math.max].map((end) => end(...places.map(({ y }) => y)));
+  return h(
+    "section",
+    { class: "sites" },
+    h("h2", {}, "Sites"),
+    h(
+      "div",
+      { class: "columns even" },
+      table(COLUMNS, ways),
+      h(
+        "svg",
+        { viewBox: `-180 ${top - 30} 360 ${bottom - top + 60}`, role: "img", "aria-label": "Map of the sites" },
+        // Each direction is drawn from its site to the middle of the link.
+        ways.map(({ from, to, type }) =>
+          h("line", { class: type, x1: from.x, y1: from.y, x2: (from.x + to.x) / 2, y2: (from.y + to.y) / 2 }),
+        ),
+        places.map(({ site, up, all, x, y }) =>
+          h(
+            "g",
+            { class: up === all ? "well" : up ? "warning" : "error", transform: `translate(${x} ${y})` },
+            h("rect", { x: -44, y: -22, width: 88, height: 44, rx: 6 }),
+            h("text", { y: -7 }, site),
+            h("text", { y: 10, class: "note" }, `${up} of ${all} up`),
+          ),
+        ),
+      ),
+    ),
+  );
+}
+
+/** One direction of a link. An unreachable site reports nothing, so its side is unknown. */
+function way(from, to) {
+  const [round_trip_ms = null, backlog] = [from.round_trips_ms[to.site], from.backlog[to.site]];
+  const isLate = backlog?.lag_ms > round_trip_ms + LAG_MS;
+  const [type, state] =
+    round_trip_ms === null ? ["error", from.up ? "down" : "unknown"] : isLate ? ["warning", "lagging"] : ["well", "up"];
+  return { name: `${from.site} → ${to.site}`, from, to, round_trip_ms, backlog, type, state };
+}
+
+const COLUMNS = [
+  ["Link", "", (one) => one.name],
+  ["State", "", (one) => h("span", { class: one.type }, one.state)],
+  ["RTT", "number", (one) => milliseconds(one.round_trip_ms)],
+  ["Lag", "number", ({ backlog }) => (backlog?.lag_ms >= 1000 ? duration(backlog.lag_ms) : milliseconds(backlog?.lag_ms ?? null))],
+  ["Unconfirmed writes", "number", ({ backlog }) => (backlog ? count(backlog.writes) : "–")],
+];

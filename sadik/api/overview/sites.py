@@ -1,0 +1,59 @@
+"""Sites in the overview: their round trips, the writes that they still owe each other, and their problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from sadik.api.overview.report import NodeReport
+from sadik.ids import NodeId
+from sadik.members.distances import median
+from sadik.plurals import counted, duration
+
+LAG_MS: Final = 30_000
+"""A longer replication lag between two sites causes a warning."""
+
+
+def sites_of(zones: Mapping[NodeId, str], reports: Mapping[NodeId, NodeReport]) -> list[dict[str, Any]]:
+    """The sites of a cluster, each with its round trips and its backlog. Empty if there is only one site.
+
+    Args:
+        zones, reports: The zones of all members, and the reports of those that answer.
+    """
+    sites = sorted({*zones.values()})
+    found = []
+    for site in sites if len(sites) > 1 else ():
+        inside = [one for name, one in reports.items() if zones[name] == site]
+        times_ms, backlog = {}, {}
+        for other in sites:
+            if other != site and (times := [it for one in inside if (it := one.round_trips_ms.get(other))]):
+                times_ms[other] = round(median(times), 3)
+            if owed := [one.backlog[other] for one in inside if other in one.backlog]:
+                writes, lag_ms = sum(one.writes for one in owed), max(one.lag_ms for one in owed)
+                backlog[other] = {"writes": writes, "lag_ms": lag_ms}
+        found.append({"site": site, "round_trips_ms": times_ms, "backlog": backlog})
+    return found
+
+
+def site_findings(
+    sites: Sequence[Mapping[str, Any]], nodes: Sequence[Mapping[str, Any]], zones: Mapping[NodeId, str]
+) -> Iterator[tuple[str, str, str]]:
+    """Sites that lag, and nodes whose ``--zone`` differs from ``zones``, which are those of the layout."""
+    for site in sites:
+        for other, owed in site["backlog"].items():
+            if owed["lag_ms"] > LAG_MS:
+                yield (
+                    "warning",
+                    f"Replication from site {site['site']} to {other} lags by {duration(owed['lag_ms'])}, "
+                    f"with a backlog of {counted(owed['writes'], 'write')}",
+                    f"Check the nodes of {other} and the link's bandwidth. If {site['site']} is lost now, so "
+                    "are the writes that no other site has",
+                )
+    for one in nodes:
+        if (zone := zones.get(one["node"], one["zone"])) != one["zone"]:
+            yield (
+                "warning",
+                f"Node {one['node']} runs with --zone {one['zone']}, but the layout has it in zone {zone}",
+                "Replicas and quorums follow the layout. To change the zone, remove the node with `sadik "
+                "leave`, commit, and add it again with `sadik join`",
+            )

@@ -1,0 +1,386 @@
+"""Sites that are 80 ms apart: one order within a site or at a home, through failures and partitions."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from tests.commands.nodes import OK, Error
+from tests.slow_links.sites import at_distance
+
+pytestmark = pytest.mark.deep
+
+LOCAL = {"r": "local", "w": "local"}
+KEYS = [f"key{number}" for number in range(12)]
+
+
+def across(story, nodes, zones=2):
+    return at_distance(80, story, nodes=nodes, zones=zones)
+
+
+def copies(count, zones=2):
+    return {f"z{number}": count for number in range(zones)}
+
+
+class Counting:
+    """A client at each of some nodes, which increments all keys in turn until the block ends."""
+
+    def __init__(self, sites, names):
+        self.sites, self.names, self.is_over = sites, names, False
+        self.numbers, self.errors, self.slowest_s = [], [], 0.0
+
+    async def __aenter__(self):
+        self.work = asyncio.gather(*map(self.count, self.names))
+        await asyncio.sleep(0.5)
+        return self
+
+    async def __aexit__(self, *error):
+        self.is_over = True
+        await self.work
+        assert len(set(self.numbers)) == len(self.numbers) > len(KEYS)
+
+    async def count(self, name):
+        client, time = await self.sites.connect(name), self.sites.loop.time
+        while not self.is_over:
+            for key in KEYS:
+                begun_s = time()
+                if isinstance(reply := await client("INCR", key), Error):
+                    self.errors.append(reply.text)
+                else:
+                    self.numbers.append((key, reply))
+                    self.slowest_s = max(self.slowest_s, time() - begun_s)
+                await asyncio.sleep(0.03)
+
+
+async def findings(sites, name="n1"):
+    troubles = (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
+    return " ".join(f"{one['text']}. {one['advice']}." for one in troubles)
+
+
+@pytest.mark.parametrize(("nodes", "zones", "n"), [(6, 2, copies(2)), (6, 3, 3)])
+def test_a_node_without_a_replica_reads_its_own_writes_and_shares_a_queue_with_its_site(nodes, zones, n):
+    async def story(sites):
+        await sites.set_bucket(n=n, **LOCAL)
+        clients = [await sites.connect(name) for name in sites.at("z1")]
+
+        async def work(client, number):
+            jobs = []
+            for key in KEYS:
+                assert (
+                    await client("INCR", f"{number}{key}"),
+                    await client("EXPIRE", f"{number}{key}", "9"),
+                ) == (1, 1)
+                await client("HSET", f"h{number}{key}", "milk", "2")
+                assert await client("HGETALL", f"h{number}{key}") == ["milk", "2"]
+                while job := await client("LPOP", key):
+                    jobs.append((key, job))
+            return jobs
+
+        for key in KEYS:
+            await clients[0]("RPUSH", key, *"abcde")
+        found, round_trips = await sites.counted(asyncio.gather(*map(work, clients, range(3))))
+        jobs = [job for some in found for job in some]
+        assert len(jobs) == len(set(jobs)) == 5 * len(KEYS)
+        assert round_trips < 2
+
+    across(story, nodes, zones)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize(
+    ("size", "count", "is_cut"), [(2, 2, False), (3, 2, False), (3, 3, False), (3, 3, True)]
+)
+def test_a_site_keeps_one_order_while_one_of_its_nodes_fails_and_returns(fault, size, count, is_cut):
+    """The cut-off site has no majority of the cluster."""
+
+    async def story(sites):
+        await sites.set_bucket(n=copies(count), **LOCAL)
+        victim, *others = sites.at("z0")
+        node = sites.cluster.nodes[victim]
+        assert (await sites.request(victim, "GET", "/v1/can-stop")).status == 200
+        if is_cut:
+            sites.cut(sites.at("z0"), sites.at("z1"))
+            await asyncio.sleep(3)
+        async with Counting(sites, others * 2) as counting:
+            getattr(node, fault)()
+            await asyncio.sleep(3)
+            assert (await sites.request(others[0], "GET", "/ready")).status == 200
+            assert (await sites.request(others[0], "GET", "/v1/can-stop")).status != 200
+            (node.start if fault == "kill" else node.resume)()
+            await asyncio.sleep(5)
+        # Only the requests in flight fail.
+        assert len(counting.errors) <= len(counting.names), counting.errors
+        assert all("may have been applied" in text for text in counting.errors)
+        assert counting.slowest_s < (0.2 if count == 3 else 0.6)
+        assert not node.node.batches.routes.site.choice.passed_over
+
+    across(story, 2 * size)
+
+
+def test_the_witness_is_in_the_nearest_site():
+    async def story(sites):
+        nodes = sites.cluster.nodes
+        for near in sites.at("z0"):
+            for other in sites.at("z2"):
+                for ends in ((near, other), (other, near)):
+                    sites.cluster.network.path(*(nodes[name].host for name in ends)).draw_s = lambda: 0.004
+        await sites.set_bucket(n=copies(2, 3), **LOCAL)
+        await asyncio.sleep(60)
+        first, second = sites.at("z0")
+        nodes[first].kill()
+        await asyncio.sleep(1)
+        client = await sites.connect(second)
+        assert [await sites.counted(client("SET", key, "v")) for key in KEYS] == [(OK, 0.1)] * len(KEYS)
+
+    across(story, 6, 3)
+
+
+def test_a_broken_link_between_two_sites_changes_no_local_coordinator():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2, 3), **LOCAL)
+        node = sites.cluster.nodes["n1"].node
+        before = [node.routing.route(b"0", key.encode()) for key in KEYS]
+        async with Counting(sites, sites.at("z0")) as counting:
+            sites.cut(sites.at("z0"), sites.at("z1"))
+            await asyncio.sleep(5)
+            assert node.batches.routes.choice.passed_over
+            assert [node.routing.route(b"0", key.encode()) for key in KEYS] == before
+            sites.cut(sites.at("z0"), sites.at("z1"), is_cut=False)
+            await asyncio.sleep(5)
+        assert (counting.errors, counting.slowest_s < 0.02) == ([], True)
+
+    across(story, 6, 3)
+
+
+def test_default_quorums_count_no_fallback_while_most_primaries_are_up():
+    async def story(sites):
+        for name in sites.at("z2"):
+            sites.cluster.nodes[name].kill()
+        await asyncio.sleep(3)
+        writer, reader = await sites.connect("n1"), await sites.connect("n2")
+        for key in KEYS:
+            assert await sites.counted(writer("SET", key, "new")) == (OK, 1)
+            assert await reader("GET", key) == "new"
+
+    across(story, 6, 3)
+
+
+def test_a_cut_off_site_of_one_node_is_ready_and_serves_after_a_restart():
+    async def story(sites):
+        await sites.set_bucket(n={"z0": 2, "z1": 1}, **LOCAL)
+        await (await sites.connect("n2"))("SET", "cart", "milk")
+        sites.cut(["n2"], ["n1", "n3"])
+        await asyncio.sleep(3)
+        assert (await sites.request("n2", "GET", "/ready")).status == 200
+        node = sites.cluster.nodes["n2"]
+        node.kill()
+        node.start()
+        await asyncio.sleep(3)
+        assert await (await sites.connect("n2"))("GET", "cart") == "milk"
+
+    across(story, 3)
+
+
+def test_a_planned_change_of_home_keeps_one_order_among_all_sites():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
+        async with Counting(sites, sites.names) as counting:
+            await sites.set_bucket(home="z1")
+        assert counting.errors == []
+        for name, round_trips in (("n1", 1), ("n2", 0)):
+            assert (await sites.counted((await sites.connect(name))("GET", KEYS[0])))[1] == round_trips
+
+    across(story, 4)
+
+
+def test_the_next_site_takes_over_a_lost_home_and_gives_it_back():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
+        client, home = await sites.connect("n2"), [sites.cluster.nodes[name] for name in sites.at("z0")]
+        assert await sites.counted(client("INCR", "ids")) == (1, 1)
+        await sites.rest()
+        for node in home:
+            node.kill()
+        await asyncio.sleep(3)
+        assert await sites.counted(client("INCR", "ids")) == (2, 0)
+        for node in home:
+            node.start()
+        await asyncio.sleep(5)
+        assert await sites.counted(client("INCR", "ids")) == (3, 1)
+
+    across(story, 4)
+
+
+def test_the_leader_of_a_strongly_consistent_bucket_is_at_its_home():
+    async def story(sites):
+        await sites.set_bucket(n={"z0": 2, "z1": 1}, consistent=True, home="z0")
+        for name, round_trips in (("n1", 0), ("n3", 0), ("n2", 1)):
+            client = await sites.connect(name)
+            assert {(await sites.counted(client("INCR", key)))[1] for key in KEYS} == {round_trips}
+
+    across(story, 4)
+
+
+@pytest.mark.parametrize(
+    ("properties", "error"),
+    [
+        ('{"home": "z7"}', "no node of the layout is in zone z7; there are z0, z1"),
+        ('{"home": "z0,z1"}', "home must be the name of one site"),
+        ('{"home": "z1", "n": {"z0": 2}}', "home=z1 needs a replica there, but n is z0=2"),
+    ],
+)
+def test_a_home_without_replicas_is_refused(properties, error):
+    async def story(sites):
+        assert error in (await (await sites.connect("n1"))("SADIK.BUCKET", "SET", properties)).text
+
+    across(story, 3)
+
+
+def test_cluster_clients_stay_in_their_site_or_go_to_the_home():
+    async def story(sites):
+        async def hosts(name):
+            return {
+                one[2][0] for one in await (await sites.connect(name, as_cluster=True))("CLUSTER", "SLOTS")
+            }
+
+        here, there = ({sites.cluster.nodes[name].host for name in sites.at(site)} for site in ("z0", "z1"))
+        await sites.set_bucket(n=copies(2), **LOCAL)
+        assert (await hosts("n1"), await hosts("n2")) == (here, there)
+        await sites.set_bucket(home="z1")
+        assert await hosts("n1") == there
+
+    across(story, 4)
+
+
+def test_a_dead_node_of_another_site_does_not_stall_a_join():
+    async def story(sites):
+        await sites.set_bucket(n={"z0": 2, "z1": 3}, **LOCAL)
+        await (await sites.connect("n1"))("MSET", *KEYS)
+        sites.cluster.nodes["n6"].kill()
+        await asyncio.sleep(3)
+        order = b'{"action": "weight", "node": "n1", "capacity": 300}'
+        version = (await sites.request("n1", "POST", "/v1/layout/stage", order)).document["version"]
+        await sites.request("n1", "POST", "/v1/layout/commit", b'{"version": %d}' % version)
+        await asyncio.sleep(20)
+        layout = sites.cluster.nodes["n1"].node.members.view.layout
+        assert (layout.version, layout.is_settled) == (version, True)
+
+    across(story, 6)
+
+
+def test_a_node_without_its_disk_is_refilled_within_its_site():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), **LOCAL)
+        client, rng, nodes = await sites.connect("n1"), random.Random(1), sites.cluster.nodes
+        for number in range(200):
+            await client("SET", str(number), rng.randbytes(5000))
+        await sites.rest()
+        far = [sites.cluster.network.path(nodes[name].host, nodes["n4"].host) for name in sites.at("z0")]
+        before = sum(path.sent_bytes for path in far)
+        nodes["n4"].kill()
+        nodes["n4"].adopt_disk(type(nodes["n4"].disk)())
+        nodes["n4"].start()
+        await sites.until(lambda: nodes["n4"].up and nodes["n4"].node.exchange.is_complete, "the refill ends")
+        assert nodes["n4"].node.engine.statistics().keys >= 200
+        assert sum(path.sent_bytes for path in far) - before < 100_000
+
+    across(story, 4)
+
+
+def test_a_new_site_gets_each_byte_across_the_link_once():
+    async def story(sites):
+        await sites.set_bucket(n={"z0": 2}, **LOCAL)
+        client, rng, nodes = await sites.connect("n1"), random.Random(1), sites.cluster.nodes
+        for number in range(200):
+            await client("SET", str(number), rng.randbytes(10_000))
+        ends = product(sites.at("z0"), sites.at("z1"))
+        far = [sites.cluster.network.path(nodes[one].host, nodes[other].host) for one, other in ends]
+        before = sum(path.sent_bytes for path in far)
+        await sites.set_bucket(n=copies(2))
+        assert [nodes[name].node.engine.statistics().keys for name in sites.at("z1")] == [200, 200]
+        assert sum(path.sent_bytes for path in far) - before < 1.1 * 200 * 10_000
+
+    across(story, 4)
+
+
+def test_the_doctor_names_a_cut_off_site_and_its_backlog():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), **LOCAL)
+        sites.cut(sites.at("z0"), sites.at("z1"))
+        await asyncio.sleep(3)
+        await (await sites.connect("n1"))("SET", "cart", "milk")
+        await asyncio.sleep(40)
+        text = await findings(sites)
+        assert "Site z1 is unreachable: n2 and n4 are down or cut off" in text
+        assert "from site z0 to z1 lags by 40s, with a backlog of 2 writes" in text
+        assert "sadik replace" not in text
+        sites.cut(sites.at("z0"), sites.at("z1"), is_cut=False)
+        await asyncio.sleep(10)
+        shown = (await sites.request("n1", "GET", "/v1/overview")).document["sites"]
+        assert shown[0]["backlog"] == {"z1": {"writes": 0, "lag_ms": 0}}
+
+    across(story, 4)
+
+
+def test_the_doctor_names_a_zone_that_the_layout_lacks():
+    async def story(sites):
+        node = sites.cluster.nodes["n2"]
+        node.kill()
+        node.config = replace(node.config, zone="fra")
+        node.start()
+        await asyncio.sleep(3)
+        assert "Node n2 runs with --zone fra, but the layout has it in zone default" in await findings(sites)
+
+    at_distance(2, story)
+
+
+def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_timeout():
+    async def story(sites):
+        await sites.set_bucket(**LOCAL)
+        near, far = (sites.cluster.nodes[name] for name in sites.names)
+        far.kill()
+        await asyncio.sleep(3)
+        assert await (await sites.connect("n1"))("SET", "report", random.Random(1).randbytes(60_000)) == OK
+        path = sites.cluster.network.path(near.host, far.host)
+        path.weather, before = replace(path.weather, bytes_per_s=10_000), path.sent_bytes
+        far.start()
+        await asyncio.sleep(15)
+        assert (far.node.engine.statistics().keys, near.node.hints.statistics().present) == (1, 0)
+        assert path.sent_bytes - before < 100_000
+
+    across(story, 2)
+
+
+def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_sites():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2, 3), **LOCAL)
+        client, others = await sites.connect("n1"), sites.at("z1") + sites.at("z2")
+        await client("HSET", "session", "user", "ann")
+        for second in range(30):
+            assert await client("EXPIRE", "session", "3") == 1, second
+            await asyncio.sleep(1)
+            if second in (0, 20):
+                sites.cut(sites.at("z0"), others, is_cut=not second)
+            if second == 0:
+                assert await (await sites.connect("n2"))("EXPIRE", "session", "3") == 1
+        assert await (await sites.connect("n2"))("HGETALL", "session") == ["user", "ann"]
+
+    across(story, 6, 3)
+
+
+def test_a_cut_off_site_announces_the_expiry_of_its_own_keys():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2, 3), **LOCAL)
+        client, subscriber = await sites.connect("n1"), await sites.connect("n4")
+        await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
+        await subscriber("SUBSCRIBE", "__keyevent@0__:expired")
+        sites.cut(sites.at("z0"), sites.at("z1") + sites.at("z2"))
+        await asyncio.sleep(3)
+        await client("SET", "lock", "1", "PX", "100")
+        assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
+
+    across(story, 6, 3)
