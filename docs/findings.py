@@ -70,8 +70,13 @@ PARTITIONS = Finding("compare", ("nodes=12", "partitions=64,1024"), {})
 COMMANDS = Finding(
     "compare", ("sites=3", "far_ms=100", "per_s=30", "r=2,1,local", "w=2,1,local", "workload=INCR"), {}
 )
+QUEUES = Finding(
+    "compare",
+    ("sites=3", "nodes=6", "n=6", "per_s=30", "keys=3", "workload=queues", "bucket=plain,local,home,exact"),
+    {},
+)
 FAILURES = Finding("compare", ("workload=GET,INCR", "fault=kill,freeze", "takeover_ms=100,1000"), {})
-FINDINGS = (VNODES, RACKS, PARTITIONS, LINKS, COMMANDS, STALENESS, EXACT, FAILURES)
+FINDINGS = (VNODES, RACKS, PARTITIONS, LINKS, COMMANDS, QUEUES, STALENESS, EXACT, FAILURES)
 
 if __name__ == "__main__":
     for finding in [one for one in FINDINGS if one.plots]:

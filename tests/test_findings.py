@@ -177,6 +177,15 @@ def test_round_trips_of_commands(tmp_path):
 
 
 @pytest.mark.deep
+def test_queues_across_sites(tmp_path):
+    table = measured(findings.QUEUES, 1, tmp_path)
+    for bucket, mean_ms, doubled, sent_bytes in rows_below("bucket"):
+        row = row_of(table, bucket=bucket)
+        assert [row["mean_ms"], row["sent_bytes"]] == approx([number(mean_ms), number(sent_bytes)], rel=0.15)
+        assert row["doubled"] == approx(number(doubled), rel=0.7)
+
+
+@pytest.mark.deep
 def test_failing_node():
     table = findings.FAILURES.run(Options())
     assert max(table.select(fault="kill").column("longest_ms")) < 30

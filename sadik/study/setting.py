@@ -56,6 +56,8 @@ _BUCKETS: Final[Mapping[str, Mapping[str, Any]]] = {
     "exact": {"consistent": True},
     "together": {"together": True},
     "anywhere": {"updates": "anywhere"},
+    "local": {"r": "local", "w": "local"},
+    "home": {"r": "local", "w": "local", "home": "z0"},
 }
 _ELECTIONS_S: Final = 5.0
 """The first replica of each exact partition has become its owner after this time."""
@@ -205,6 +207,8 @@ class Setting:
                 return "when shape sets it too"
             case "vnodes" if self.placement == BALANCED.name:
                 return "with the placement balanced"
+            case "bucket" if value == "home" and self.site_count == 1:
+                return "with one site; also set sites=3"
             case "lww" if self.bucket == "exact":
                 return "with bucket=exact, which has no siblings"
             case "policy" if value and type(value).choose is not Policy.choose and self.through != "layout":
@@ -336,14 +340,8 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
     async def whole(bed: Testbed) -> T:
         if isinstance(setting.sites, RoundTrips):
             bed.name_sites(setting.sites.names)
-        await bed.set_properties(
-            r=setting.r,
-            w=setting.w,
-            pr=setting.pr,
-            pw=setting.pw,
-            lww=setting.lww,
-            **_BUCKETS[setting.bucket],
-        )
+        quorums = {name: value for name in ("r", "w", "pr", "pw") if (value := getattr(setting, name))}
+        await bed.set_properties(lww=setting.lww, **{**_BUCKETS[setting.bucket], **quorums})
         return await story(bed)
 
     sites, work = setting.site_count, setting.work
