@@ -101,7 +101,7 @@ class FakeAdministration:
             ],
             "buckets": [],
             "queues": [],
-            "sites": [{"site": "a", "round_trips_ms": {"b": 12.5}}],
+            "sites": [{"site": "a", "round_trips_ms": {"b": 12.5}, "backlog": {}}],
             "events": [{"time_ms": 1, "level": "info", "text": "node n2 is down", "nodes": ["n1"]}],
         }
 

@@ -166,7 +166,7 @@ def test_sites_are_far_apart_and_the_dashboard_splits_them(tmp_path: Path) -> No
             page.open(f"http://127.0.0.1:{demo.base_port + 1}/")
             says(page, "Isolate site3")
             click(page, "Isolate site3")
-            says(page, "Node n3 is down.")
+            says(page, "Site site3 is unreachable: n3 is down or cut off.")
             assert first.set("k", "new")
             with pytest.raises(redis.ResponseError, match="UNAVAILABLE"):
                 third.get("k")

@@ -95,7 +95,7 @@ def test_only_a_primary_gives_its_full_disk_as_the_reason(place: int, error: typ
             coordinator.health.trouble = StorageFull("no room")
             batch = flight_of((SET, b"k")).batch
             batch.status[0] = columns.FAILED
-            set_refusal_errors(batch, coordinator.batches.view, None, coordinator.health)
+            set_refusal_errors(batch, coordinator.batches.routes, None, coordinator.health, False)
             assert isinstance(batch.errors[0], error)
 
     run(story())

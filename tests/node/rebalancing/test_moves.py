@@ -86,7 +86,7 @@ def test_a_move_that_waits_for_a_dead_node_names_the_command_that_ends_it(w: int
     """With such quorums one replica may alone have a write that was acknowledged."""
 
     async def story() -> None:
-        async with cluster(4, engine="log", spares=1) as one:
+        async with cluster(4, engine="log", spares=1, zones=("ams", "ams", "nyc", "nyc")) as one:
             await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(w=w))
             assert (await one.set("n1", b"key", b"v")).ok
             one.crash("n3")
