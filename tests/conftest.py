@@ -10,8 +10,10 @@ examples differ in each run. The others are seeded, so only a change can make th
 from __future__ import annotations
 
 import gc
+from collections import defaultdict
 from collections.abc import Generator
 from pathlib import Path
+from random import Random
 
 import pytest
 from hypothesis import is_hypothesis_test, settings
@@ -48,6 +50,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--after-quick", action="store_true", help="leave out the quick tests, except generated ones"
     )
+    parser.addoption("--sample", action="store_true", help="run a quarter of the cases of sampled tests")
     parser.addoption(
         "--strict-skips", action="store_true", help="fail on a skip that skips.py does not allow"
     )
@@ -111,10 +114,23 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         chosen = dict(zip(items, map(is_selected, items, are_quick(items)), strict=True))
         config.hook.pytest_deselected(items=[item for item in items if not chosen[item]])
         items[:] = filter(chosen.get, items)
+    if config.option.sample:
+        left_out = beyond_sample(items)
+        config.hook.pytest_deselected(items=list(left_out))
+        items[:] = [item for item in items if item not in left_out]
     if is_worker(config):
         items.sort(key=lambda item: [not item.nodeid.startswith(prefix) for prefix in LONG_FIRST])
     if settings.get_current_profile_name() == "quick":
         cap_examples(items)
+
+
+def beyond_sample(items: list[pytest.Function]) -> set[pytest.Function]:
+    """Three quarters of the cases of each sampled test. The choice is the same in every run."""
+    tests = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("sampled"):
+            tests[item.function].append(item)
+    return {item for cases in tests.values() for item in Random(0).sample(cases, len(cases) * 3 // 4)}
 
 
 def cap_examples(items: list[pytest.Function]) -> None:

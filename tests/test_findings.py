@@ -114,7 +114,7 @@ def test_staleness(tmp_path):
     assert two["fresh_at_once"] == 1
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(300)
 def test_exactness(tmp_path):
     table = measured(findings.EXACT, 0.4, tmp_path)
@@ -131,7 +131,7 @@ def test_exactness(tmp_path):
     assert plain["cut_stale"] == approx(0.5, abs=0.15)
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(300)
 def test_notebook_runs_in_a_jupyter_kernel_and_its_answer_holds(tmp_path, monkeypatch):
     nbclient, nbformat = pytest.importorskip("nbclient"), pytest.importorskip("nbformat")
@@ -176,7 +176,7 @@ def test_round_trips_of_commands(tmp_path):
             assert table.column("mean_ms") == [approx(100 * number(cell), abs=15)], vary
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 def test_queues_across_sites(tmp_path):
     table = measured(findings.QUEUES, 1, tmp_path)
     for bucket, mean_ms, doubled, sent_bytes in rows_below("bucket"):
@@ -185,7 +185,7 @@ def test_queues_across_sites(tmp_path):
         assert row["doubled"] == approx(number(doubled), rel=0.7)
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 def test_failing_node():
     table = findings.FAILURES.run(Options())
     assert max(table.select(fault="kill").column("longest_ms")) < 30

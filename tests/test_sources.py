@@ -53,11 +53,7 @@ def test_no_declaration_has_a_decorator_that_cython_ignores_there():
     "profiles",
     [
         pytest.param(["three", "wide"], id="two"),
-        *(pytest.param(list(PROFILES)[at::6], marks=pytest.mark.deep, id=f"part {at}") for at in (1, 2)),
-        *(
-            pytest.param(list(PROFILES)[at::6], marks=pytest.mark.torture, id=f"part {at}")
-            for at in (0, 3, 4, 5)
-        ),
+        *(pytest.param(list(PROFILES)[at::6], marks=pytest.mark.torture, id=f"part {at}") for at in range(6)),
     ],
 )
 def test_seeds_have_the_same_history_in_plain_python(profiles):

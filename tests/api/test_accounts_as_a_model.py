@@ -167,6 +167,7 @@ async def story(seed: int) -> None:
                 raise AssertionError(f"after {done}: {error}") from error
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(8, 20))]
 )

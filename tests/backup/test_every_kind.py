@@ -26,6 +26,7 @@ from tests.features.keyspace.stories import contents, filled, set_properties
 from tests.node.cluster import CountingLoop
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 10))]
 )

@@ -153,6 +153,7 @@ async def story(seed: int) -> None:
             ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]
 )

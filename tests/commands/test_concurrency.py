@@ -77,6 +77,7 @@ async def drained(
     return reads
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", ["multi", "eval"])
 @pytest.mark.parametrize("kind", DRAINS)
 def test_read_and_delete_beside_a_pusher_takes_each_element_once(bucket: str, kind: str, way: str) -> None:
@@ -336,6 +337,7 @@ return #due
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("script", "count"),
     [

@@ -68,6 +68,7 @@ async def outcomes(nodes: Nodes, before: str, one: str, other: str, read: str) -
     return found
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("before", "update", "right"),
     [
@@ -114,6 +115,7 @@ def test_a_set_is_either_answered_or_kept(update):
     play(story)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("before", "update", "right"),
     [
@@ -142,6 +144,7 @@ def each(form: str, value: str, names: str) -> str:
     return " ".join(form.replace("#", name).replace("=", value) for name in names)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("before", "command", "item", "read"),
     [

@@ -104,6 +104,7 @@ def test_random_commands_have_the_events_of_redis(port: int, count: int, bucket:
     compare(port, "EA", [walk.block() for _ in range(1200 // count)], count, bucket, tag)
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @CLUSTERS
 @pytest.mark.parametrize(

@@ -101,6 +101,7 @@ def test_errors_and_rare_options(server, count, bucket, protocol):
     compare(redis, [line.split() for line in forms_in(EDGES_OF[version])], count, bucket, protocol)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "way", ["alone", *(pytest.param(one, marks=pytest.mark.deep) for one in ("multi", "eval"))]
 )

@@ -48,6 +48,7 @@ def is_refused(reply: Any) -> bool:
     return "OOM the memory is full" in repr(reply) and "may have been applied" not in repr(reply)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize(("count", "used_mib"), [(1, FULL), (4, FULL), (3, OVERFULL)])
 def test_only_commands_that_add_are_refused(bucket: str, count: int, used_mib: int) -> None:

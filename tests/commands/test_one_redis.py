@@ -166,6 +166,7 @@ def test_the_error_names_the_cure_and_the_cure_works(count, kind, words):
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("count", "kind", "together"), [*CLUSTERS, (3, "exact", False)])
 @pytest.mark.parametrize("name", ["RENAME", "RENAMENX", "SMOVE"])
 def test_two_moves_of_one_thing_have_one_winner_or_are_refused(count, kind, together, name):
@@ -198,6 +199,7 @@ PUSHES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("count", "size"), [(3, 5), (3, 2500), (5, 5), (5, 2500)])
 @pytest.mark.parametrize("kind", PUSHES)
 def test_a_rename_beside_a_client_that_adds_loses_and_repeats_nothing(kind, count, size):

@@ -46,6 +46,7 @@ async def at_coordinator(nodes: Nodes) -> Caller:
     return callers[counts.index(1)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("count", [3, pytest.param(5, marks=pytest.mark.deep)])
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize(

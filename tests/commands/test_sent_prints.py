@@ -69,6 +69,7 @@ def test_forwarding_takes_the_place_of_the_question(
     assert run(story()) == [count] * 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("old", "new", "words", "reply"), CASES)
 @pytest.mark.parametrize(
     ("count", "behind", "sender"),

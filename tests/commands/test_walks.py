@@ -31,6 +31,7 @@ def redis_8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
         connection.close()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=pytest.mark.deep) for one in range(1, 8))])
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("bucket", BUCKETS)
@@ -42,6 +43,7 @@ def test_walk(redis: Redis, count: int, state: str, bucket: str, way: str, seed:
     assert not found, "\n" + "\n\n".join(found)
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("bucket", BUCKETS)

@@ -237,6 +237,7 @@ def test_removal_hides_older_records_that_are_loaded_later(twin: ModuleType) -> 
     assert bench.keydir.find(digest(1)) is None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("crowds", "middles"), [(0, 256), (1, 256), (40, 256), (1, 1), (40, 2), (5000, 256)])
 def test_hundred_thousand_keys_are_found_scanned_and_removed(crowds: int, middles: int) -> None:
     """Tables grow many times over; with the elements of a few collections, whose digests begin alike, too.

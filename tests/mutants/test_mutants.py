@@ -92,7 +92,7 @@ def test_a_mutant_changes_the_shipped_code_and_leaves_nothing_behind(mutant: Mut
     assert changed() == []
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.parametrize("mutant", HUNTED, ids=names(HUNTED))
 def test_a_mutant_fits_the_functions_around_it(mutant: Mutant) -> None:
     """One that was left behind by a change of the code fails in every run, by an error of its own."""
@@ -127,6 +127,7 @@ def test_a_run_is_the_same_before_and_after_a_mutant() -> None:
 # Hunting.
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutant", FAST, ids=names(FAST))
 def test_what_is_found_at_once_is_found(mutant: Mutant) -> None:
     found = hunt(mutant, FAST_SEEDS)
@@ -134,6 +135,7 @@ def test_what_is_found_at_once_is_found(mutant: Mutant) -> None:
     assert found.caught, f"not within {FAST_SEEDS} seeds of {', '.join(mutant.profiles)}"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "mutant",
     [pytest.param(one, marks=[pytest.mark.deep] if one.name in SLOW else []) for one in CLAIMED],
@@ -143,6 +145,7 @@ def test_claims_on_one_cluster_do_not_hold_with_a_mutant(mutant: Mutant) -> None
     assert broken_claims(mutant) == mutant.claims
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("mutant", TOLD, ids=names(TOLD))
 def test_random_stories_of_a_quick_run_notice_a_mutant(mutant: Mutant) -> None:

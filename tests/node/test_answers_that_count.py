@@ -44,6 +44,7 @@ CASES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("name", CASES)
 def test_clients_of_three_nodes_are_told_different_things(name: str, nodes: int) -> None:

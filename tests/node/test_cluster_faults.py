@@ -393,6 +393,7 @@ async def campaign(nodes: int, seed: int, death: str, steps: int) -> None:
         assert made.history.outcomes["ok"] > steps // 2, made.history.outcomes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("death", ["kill", "power", "wipe"])
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("seed", [1, 2])

@@ -347,6 +347,7 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
     run(story())
 
 
+@pytest.mark.torture
 def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() -> None:
     async def story() -> None:
         async with cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as one:

@@ -138,11 +138,13 @@ async def story(seed: int) -> None:
             await check(one, rng.choice(clients), name, key)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_each_value_is_there_until_its_time_or_a_write_that_has_seen_it(seed: int) -> None:
     run(story(seed))
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(10, 30))
 def test_the_same_with_more_seeds(seed: int) -> None:

@@ -114,6 +114,7 @@ def told(seed: int, *, is_behind: bool) -> list[tuple[History, list[bytes], list
     return run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_a_node_that_has_missed_the_end_of_a_history_answers_as_one_that_knows_it(seed: int) -> None:
     for behind, knowing in zip(told(seed, is_behind=True), told(seed, is_behind=False), strict=True):
@@ -175,6 +176,7 @@ def test_a_write_behind_a_del_in_one_pipeline_stays(missed: str, write: str) -> 
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lww", [False, True])
 @pytest.mark.parametrize(
     ("known", "missed", "pipeline"),

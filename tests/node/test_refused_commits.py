@@ -152,6 +152,7 @@ async def story(refuse: Refuse, seed: int) -> None:
             )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("refuse", [without_quorum, full, too_late])
 @pytest.mark.parametrize(
     "seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(5, 20))]

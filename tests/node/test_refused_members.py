@@ -97,6 +97,7 @@ def test_refused_members_are_not_in_the_whole(seed: int) -> None:
     run(story(seed))
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(8, 20))
 def test_the_same_with_more_seeds(seed: int) -> None:

@@ -52,6 +52,7 @@ async def mend(one: Cluster) -> None:
     await one.restart(SICK)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("harm", [fill_disk, fail_writes, fail_syncs, put_ahead, put_back])
 def test_clients_of_all_nodes_do_not_notice_it(harm: Callable[[Cluster], None], nodes: int) -> None:

@@ -255,6 +255,7 @@ async def story(seed: int) -> None:
         await asking.stop()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(12), 13, 15, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(16, 24))]
 )

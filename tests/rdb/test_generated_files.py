@@ -134,6 +134,7 @@ def check_server(version: str, directory: Path, keys: list[RdbKey], *target: Any
         assert by_address(RdbReader(file)) == by_address(keys)
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("version", VERSIONS)
 @settings(max_examples=4)
@@ -143,6 +144,7 @@ def test_a_server_loads_any_keys_in_any_order(version: str, tmp_path_factory, se
     check_server(version, tmp_path_factory.mktemp("server"), keys, *TARGETS[version])
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_server_loads_each_length_in_each_place(version: str, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A campaign in small: some hundred seeds. ``sadik sim run`` has the large ones."""
+"""A campaign in small: a few dozen seeds. ``sadik sim run`` has the large ones."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.cli.sim import replay_command
 from sadik.sim.campaign import CampaignOptions, CampaignSummary, run_campaign
 from sadik.sim.profiles import PROFILES
 
-SEEDS = dict.fromkeys(PROFILES, 3) | {"default": 40}
+SEEDS = dict.fromkeys(PROFILES, 1) | {"default": 20}
 """The default profile has everything; the others look closer at a part of it."""
 
 

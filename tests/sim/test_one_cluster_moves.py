@@ -22,6 +22,7 @@ async def replace(one: Cluster, by: str, *pairs: tuple[str, str]) -> None:
     await operator.commit(plan["version"], force=False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(16))
 def test_each_read_shows_the_last_write_while_two_of_three_replicas_change(seed: int) -> None:
     """Whoever is asked, and whenever it has heard of a step."""

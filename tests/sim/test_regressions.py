@@ -43,6 +43,7 @@ def plan_of(path: Path) -> Plan:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("number", RUNS)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_what_failed_once_is_clean(path, number):

@@ -14,6 +14,7 @@ from sadik.sim.profiles import PROFILES, draw_plan
 from sadik.sim.run import replay, run_plan, run_seed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [0])
 @pytest.mark.parametrize("profile", list(PROFILES))
 def test_a_few_seeds_of_every_profile_are_clean(profile: str, seed: int) -> None:

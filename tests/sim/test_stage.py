@@ -17,6 +17,7 @@ def test_there_are_scenarios():
     assert len(SCENARIOS) >= 13
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
 def test_scenario_goes_as_it_is_told(path):
     """They teach, so what they tell must be what happens."""

@@ -232,6 +232,7 @@ async def faults_at(
     return {f"{node} {example.line}": fault for example, fault in zip(EXAMPLES, faults, strict=True)}
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("round_trip_ms", ROUND_TRIPS_MS)

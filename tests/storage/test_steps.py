@@ -169,6 +169,7 @@ def lives(stream: Stream, *, faults: bool) -> None:
     stream.live(0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("faults", [False, True], ids=["sound disk", "failing disk"])
 @pytest.mark.parametrize("first", range(0, 60, 20))
 def test_any_crash_leaves_a_prefix_of_whole_steps_with_all_that_were_synced(first: int, faults: bool) -> None:

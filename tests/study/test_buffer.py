@@ -7,6 +7,7 @@ import pytest
 from sadik.study import Options, Table, buffer
 
 
+@pytest.mark.torture
 def test_one_copy_of_three_on_disk_costs_no_time_and_saves_nearly_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

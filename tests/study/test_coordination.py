@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from sadik.study import Options, coordination
 
 
+@pytest.mark.torture
 def test_clients_that_know_the_layout_are_faster_than_through_a_balancer() -> None:
     table = coordination.run(Options(effort=0.02, repetitions=2))
     assert table.column("clients") == ["balancer", "node", "layout"]

@@ -7,6 +7,7 @@ import pytest
 from sadik.study import Options, repair
 
 
+@pytest.mark.torture
 def test_hints_bring_a_node_up_to_date_at_once_and_other_ways_take_longer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

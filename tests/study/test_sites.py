@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from sadik.study import Options, sites
 
 NEAR_AND_FAR = b"\xef\xbb\xbfsite,a,b,c\r\na,0.4,40,80\r\nb,40,0.4,80\r\nc,80,80,0.4\r\n"
 
 
+@pytest.mark.torture
 def test_a_quorum_of_two_waits_for_the_next_site_and_one_of_three_for_the_farthest() -> None:
     """With a table of one's own, as a spreadsheet saves it."""
     table = sites.run(Options(effort=0.09, repetitions=1, input=NEAR_AND_FAR))

@@ -60,7 +60,7 @@ def test_visibility_is_that_of_the_model(table):
     assert off_by(table) < 0.15
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_visibility_is_exact_with_all_trials():
     """Within 5 %."""

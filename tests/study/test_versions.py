@@ -7,6 +7,7 @@ import pytest
 from sadik.study import Options, versions
 
 
+@pytest.mark.torture
 def test_writers_that_meet_leave_versions_and_a_split_leaves_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(versions, "CARTS", (20, 200))
     monkeypatch.setattr(versions, "SIMULATED_MAX", 400)

@@ -81,6 +81,7 @@ def test_the_largest_value_can_be_read(tmp_path):
         assert len(client.get("k")) == 100 << 20
 
 
+@pytest.mark.torture
 def test_a_cache_without_a_limit_of_its_own_evicts_at_the_limit_of_the_node(tmp_path):
     with serving(tmp_path, "--memory-max", "130MiB") as (_, client):
         client.config_set("maxmemory-policy", "allkeys-lru")

@@ -155,6 +155,7 @@ def test_the_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
     assert content(tmp_path / names[1])
 
 
+@pytest.mark.torture
 @pytest.mark.timeout(400)
 def test_an_exact_bucket_through_backups_and_other_numbers_of_processes(tmp_path: Path) -> None:
     """One node goes to two processes, is backed up, starts from the backup with one, and takes restores."""

@@ -37,6 +37,7 @@ def refusal(directory: Path, engine: str) -> str:
     return ended.stderr
 
 
+@pytest.mark.torture
 def test_busy_cluster_survives_kills_and_is_backed_up_and_restored(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Cluster.form(tmp_path / "source", 2, options=SQLITE) as cluster:

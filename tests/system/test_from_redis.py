@@ -73,6 +73,7 @@ def exported(sadik, directory, version, *buckets):
         return everything(call, version)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_file_goes_in_and_comes_out_equal(sadik, inside, tmp_path, version):
     with server(version, tmp_path) as call:

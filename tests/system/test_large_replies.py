@@ -101,6 +101,7 @@ def test_command_is_refused_with_its_limit(node: NodeProcess, name: str) -> None
     assert replies(node, b"EXISTS written", b"HLEN h") == [b":0", b":1"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_script_is_refused_and_has_written_nothing(node: NodeProcess, name: str) -> None:
     script, limit = SCRIPTS[name]

@@ -87,6 +87,7 @@ def test_payloads_that_all_claim_version_6(ports, tmp_path, version):
         assert_equal(ports, call, version, commands)
 
 
+@pytest.mark.sampled
 def test_the_commands_that_make_each_key(ports, tmp_path, version):
     with server(version, tmp_path, *FLAGS) as call:
         fill(call, version, 100)
@@ -98,6 +99,7 @@ def test_the_commands_that_make_each_key(ports, tmp_path, version):
         assert_equal(ports, call, version, logged(tmp_path))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("left_out", [(b"MULTI", b"EXEC"), ()], ids=["as the tool", "with MULTI"])
 def test_the_writes_that_a_server_sends_on(ports, tmp_path, version, left_out):
     rng = random.Random(f"{version}/{left_out}")
@@ -120,6 +122,7 @@ def test_the_writes_that_a_server_sends_on(ports, tmp_path, version, left_out):
         assert_equal(ports, call, version, commands)
 
 
+@pytest.mark.sampled
 def test_four_nodes_take_the_writes_of_a_queue_in_a_bucket_that_is_together(tmp_path, version):
     lines = [f"RPUSH q{number} a b | RPOPLPUSH q{number} work" for number in range(20)]
     if version == "redis-8":

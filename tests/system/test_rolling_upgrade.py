@@ -67,7 +67,10 @@ def test_a_limit_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_path: Pat
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("commit", UPGRADED_IN_TURN)
+@pytest.mark.parametrize(
+    "commit",
+    [UPGRADED_IN_TURN[0], *(pytest.param(one, marks=pytest.mark.torture) for one in UPGRADED_IN_TURN[1:])],
+)
 def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
     released = built(commit)
     cluster = Cluster(tmp_path / "cluster", 3)
@@ -108,6 +111,7 @@ def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
             assert cluster.difference(sample(keys, 300)) == ""
 
 
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path) -> None:
     """The steps of the manual are enough. Until then the released version stays out."""
@@ -253,6 +257,7 @@ def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> 
     raise AssertionError("a count has no end")
 
 
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_another_secret_under_load(released: Path, tmp_path: Path) -> None:
     """The first round of restarts is an upgrade as well; the client that works on is told between the two."""

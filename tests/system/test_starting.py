@@ -30,7 +30,7 @@ def sadik(node: ClusterNode, *arguments: str) -> None:
     assert main(["--node", f"127.0.0.1:{node.http_port}", *arguments]) == 0
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 def test_ten_nodes_of_one_template_are_one_cluster(tmp_path: Path) -> None:
     """The nodes start in a random order. The first seed starts late, and one waiting node is killed."""
     nodes = template(tmp_path, 10, ("127.0.0.1", "localhost", "[::1]"))

@@ -51,7 +51,7 @@ def test_a_short_torture_finds_nothing(tmp_path: Path) -> None:
     assert kills(text) > 0
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(240)
 def test_a_short_torture_of_an_exact_bucket_finds_nothing(tmp_path: Path) -> None:
     text = torture(tmp_path, "--exact", "--minutes", "0.1", "--round-s", "12")
@@ -60,7 +60,7 @@ def test_a_short_torture_of_an_exact_bucket_finds_nothing(tmp_path: Path) -> Non
     assert "increments under the lock" in text
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_a_short_trial_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
     text = torture(tmp_path, "--laws", "--minutes", "0.1", "--acts", "2")

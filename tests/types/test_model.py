@@ -375,7 +375,7 @@ def test_laws_hold():
     assert {seed: law for seed in range(150) if (law := run(seed))} == {}
 
 
-@pytest.mark.deep
+@pytest.mark.torture
 @pytest.mark.timeout(600)
 def test_laws_hold_in_many_schedules():
     assert {seed: law for seed in range(1000, 3000) if (law := run(seed, steps=200))} == {}

@@ -47,6 +47,7 @@ def comparable(words, reply):
     return sorted(texts_of(reply)) if words[0] in UNORDERED and reply.startswith(b"*") else reply
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "keys", [["{t}a", "{t}b", "{t}c"], ["a", "b", "c", "d"]], ids=["one slot", "several"]
 )

@@ -106,6 +106,7 @@ async def connections(rng: random.Random, one: SlotCluster) -> dict[str, Cluster
     return clients
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 12))]
 )

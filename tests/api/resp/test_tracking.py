@@ -81,6 +81,7 @@ def test_each_kind_of_change_invalidates_once(count: int, bucket: str) -> None:
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("options", [(), ("BCAST",), ("NOLOOP",)])

@@ -59,6 +59,7 @@ def test_data_moves_to_more_processes_and_back(nodes: int) -> None:
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 def test_changes_that_are_interrupted_lose_nothing(seed: int) -> None:
     """The whole node is killed at any moment, and comes back with another number, while a client writes."""

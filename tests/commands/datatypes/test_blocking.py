@@ -34,6 +34,7 @@ def test_a_script_never_waits():
     assert list(map(decode, replies([words("rpush l y"), script, script]))) == [1, [b"l", b"y"], None]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 @pytest.mark.parametrize("after_ms", range(0, 100, 10))
 def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):

@@ -65,6 +65,7 @@ def test_right_and_wrong_arguments_get_the_replies_of_redis(
         assert decode(sadik("COMMAND", "INFO", name))[0][:7] == decode(redis("COMMAND", "INFO", name))[0][:7]
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("count", [1, 3, 5])
 @pytest.mark.parametrize("bucket", BUCKETS)

@@ -66,6 +66,7 @@ async def contents(one, name):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=[pytest.mark.deep] * (seed >= QUICK_SEEDS)) for seed in range(8)]
 )

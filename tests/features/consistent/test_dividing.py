@@ -65,6 +65,7 @@ async def check_only_the_large_one_waits(one, name, large, others):
     assert one.loop.time() - began > 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("behind", ["candidate", "follower"])
 @pytest.mark.parametrize("place", [0, 2, -1])
 def test_only_the_large_partition_waits_after_its_owner_has_died(behind, place):

@@ -106,6 +106,7 @@ def send(one, name, text, key):
     return client, len(commands)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 4))])
 @pytest.mark.parametrize("timeout_ms", [SHORT_MS, LONG_MS])
 @pytest.mark.parametrize("ending", ENDINGS)

@@ -239,6 +239,7 @@ def test_a_wiped_replica_that_knows_few_members_founds_no_partition():
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cut_from", [(1, 2), (1,)], ids=["both other replicas", "the next owner"])
 @pytest.mark.parametrize("command", ["INCR k", "SET k 1", "HSET k f v"])
 def test_a_node_that_is_no_replica_avoids_a_replica_without_an_owner(cut_from, command):

@@ -32,6 +32,7 @@ def active_segment(disk):
     return max(path for path in disk.paths() if "/log/" in path and path.endswith(".segment"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("sync", "twelfth"), [("interval", 11), *(("always", one) for one in range(12))])
 def test_rot_in_the_last_write_of_a_log_is_not_taken_for_a_torn_end(sync, twelfth):
     """The follower would go back to its position before, and make a majority with the third replica."""

@@ -77,6 +77,7 @@ def test_each_change_keeps_every_kind_of_key_while_clients_read_and_count(count)
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 def test_nodes_that_die_in_any_phase_lose_nothing(seed):
     rng = random.Random(seed)

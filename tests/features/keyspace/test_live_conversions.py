@@ -49,6 +49,7 @@ def draw(rng):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(15))
 def test_a_converted_bucket_answers_like_one_that_is_left_alone(seed, monkeypatch):
     monkeypatch.setattr(sender, "PAGE_KEYS", 4)

@@ -226,6 +226,7 @@ async def during(one: Cluster, it: Story, rng: random.Random) -> None:
     raise AssertionError("the move does not end")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 16))]
 )

@@ -56,6 +56,7 @@ def test_a_key_has_one_coordinator_while_links_are_broken(size, broken, serving)
     run(story())
 
 
+@pytest.mark.sampled
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(16))
 def test_no_number_comes_twice_in_a_random_connected_network(seed):

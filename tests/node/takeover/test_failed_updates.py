@@ -91,6 +91,7 @@ async def prepared(nodes: Nodes, fast: str | None = None, age_s: float = 0.5) ->
     return keys
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("age_s", [0.5, *(pytest.param(age_s, marks=pytest.mark.deep) for age_s in (4, 8))])
 @pytest.mark.parametrize(
     ("size", "fast"), [(3, None), (3, "n1"), (3, "n2"), pytest.param(5, "n1", marks=pytest.mark.deep)]

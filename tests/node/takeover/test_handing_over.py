@@ -35,6 +35,7 @@ async def drawn_over_a_stop(nodes: Nodes, step: Step, key: bytes, names: list[st
     return drawn
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("size", "seed"), [(3, 1), (5, 2)])
 @pytest.mark.parametrize("kind", STEPS)
 def test_clients_of_other_nodes_draw_each_number_once(kind: str, size: int, seed: int) -> None:

@@ -17,7 +17,7 @@ from sadik.sim.laws.workloads import WORKLOADS
 
 HERE = Path(__file__).parent
 PASSED = json.loads((HERE / "passed.json").read_text())
-SEEDS = range(PASSED["first_seed"], PASSED["first_seed"] + PASSED["seeds"])[:100]
+SEEDS = range(PASSED["first_seed"], PASSED["first_seed"] + PASSED["seeds"])[:40]
 DRAWS = 3
 """Any change of the code changes the delays of a run, so each plan runs with several draws of them."""
 

@@ -89,8 +89,8 @@ def log_level() -> Iterator[None]:
     params=[
         pytest.param(one_node, id="node"),
         pytest.param(three_nodes, id="cluster", marks=pytest.mark.deep),
-        pytest.param(ten_processes, id="together", marks=pytest.mark.deep),
-        pytest.param(real_redis, id="redis", marks=pytest.mark.deep),
+        pytest.param(ten_processes, id="together", marks=pytest.mark.torture),
+        pytest.param(real_redis, id="redis", marks=pytest.mark.torture),
     ],
 )
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:

@@ -49,7 +49,8 @@ class Server(NamedTuple):
 @pytest.fixture(
     params=[
         "node",
-        *(pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "together", "redis")),
+        pytest.param("cluster", marks=pytest.mark.deep),
+        *(pytest.param(name, marks=pytest.mark.torture) for name in ("together", "redis")),
     ]
 )
 def serve(request, tmp_path):
@@ -258,7 +259,7 @@ def test_the_moving_window_of_limits(serve):
 
 on_cluster_and_redis = pytest.mark.parametrize(
     "serve",
-    [pytest.param(name, marks=pytest.mark.deep) for name in ("cluster", "together", "redis")],
+    ["cluster", *(pytest.param(name, marks=pytest.mark.torture) for name in ("together", "redis"))],
     indirect=True,
 )
 
