@@ -384,3 +384,19 @@ def test_a_cut_off_site_announces_the_expiry_of_its_own_keys():
         assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
 
     across(story, 6, 3)
+
+
+def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
+    async def story(sites):
+        await sites.set_bucket(r="local", w="each")
+        sites.cut(sites.at("z0") + sites.at("z1"), ["n6"])
+        await asyncio.sleep(5)
+        writer, reader, refused = await sites.connect("n1"), await sites.connect("n6"), 0
+        for key in KEYS:
+            if (reply := await writer("SET", key, "new")) == OK:
+                assert await reader("GET", key) == "new"
+            else:
+                refused += "0 of 1 replicas in site z2 can be reached; nothing was done" in reply.text
+        assert 0 < refused < len(KEYS)
+
+    across(story, 6, 3)

@@ -158,7 +158,12 @@ def set_refusal_errors(
         targets, serving = view.targets(bucket.properties.n, bucket.name), routes.serving(bucket)
         # Writes must reach the next replicas, too.
         replicas = [
-            (one, quorum_sizes_of(bucket.properties, options, one.n), serving and serving.quorums[side])
+            (
+                one,
+                routes.asked(bucket, one),
+                quorum_sizes_of(bucket.properties, options, one.n),
+                serving and serving.quorums[side],
+            )
             for side, one in enumerate((targets, targets.also))
             if one
         ]
@@ -185,6 +190,7 @@ def set_refusal_errors(
 
 def _shortage(
     targets: Targets,
+    places: selection.Numbers,
     quorum_sizes: QuorumSizes,
     local: selection.LocalQuorums | None,
     partition: int,
@@ -193,11 +199,11 @@ def _shortage(
     write: bool,
 ) -> QuorumMissed | None:
     """The error of an operation that lacks replicas; None if there are enough."""
-    primaries, asked = targets.primaries[partition].tolist(), selection.reachable(targets)[partition].tolist()
+    primaries, asked = targets.primaries[partition].tolist(), places[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
     if need == quorum.LOCAL:
         need = targets.n // 2 + 1 if local is None else int(local.needs[partition])
-    elif need == quorum.EACH and (short := _shortage_of_site(targets, partition, view)) is not None:
+    elif need == quorum.EACH and (short := _shortage_of_site(primaries, asked, view)) is not None:
         return short
     need = max(need, 1)
     live = sum(number != NOBODY for number in asked)
@@ -216,15 +222,9 @@ def _shortage(
     return QuorumMissed(text, required=need, received=0, reasons=reasons)
 
 
-def _shortage_of_site(targets: Targets, partition: int, view: View) -> QuorumMissed | None:
+def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> QuorumMissed | None:
     """The error of an operation that lacks replicas in a site; None if there are enough."""
-    pairs = list(
-        zip(
-            targets.primaries[partition].tolist(),
-            selection.reachable(targets)[partition].tolist(),
-            strict=True,
-        )
-    )
+    pairs = list(zip(primaries, asked, strict=True))
     copies = Counter(view.sites[owner] for owner, _ in pairs)
     live = Counter(
         view.sites[owner] for owner, node in pairs if node != NOBODY and view.sites[node] == view.sites[owner]

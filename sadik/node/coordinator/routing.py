@@ -349,6 +349,16 @@ class Routes:
         needs = [is_indirect[one.primaries].any(axis=1) & (one.live_primaries <= one.n // 2) for one in sides]
         return needs[0] | needs[-1]
 
+    def asked(self, bucket: Bucket, targets: Targets) -> Numbers:
+        """The nodes in the places of a bucket's primaries, as in ``selection.reachable``.
+
+        With ``w=each``, a primary that is only unlinked has no fallback, because it still serves local reads.
+        """
+        asked = selection.reachable(targets)
+        if bucket.properties.w != "each" or len(self.view.site_names) < 2:
+            return asked
+        return np.where(mask_of(targets.nodes, self.indirect)[targets.primaries], np.uint16(NOBODY), asked)
+
     def table(
         self, bucket: Bucket, *, forwards_updates: bool, ranking: tuple[NodeId, ...] = ()
     ) -> quorum.Table:
@@ -361,7 +371,7 @@ class Routes:
         if (routes := self.of(bucket)) is not self:
             return routes.table(bucket, forwards_updates=forwards_updates, ranking=ranking)
         rules = self._rules(bucket)
-        key = rules, bucket.properties.r is None, forwards_updates, ranking
+        key = rules, bucket.properties.r is None, bucket.properties.w == "each", forwards_updates, ranking
         if key not in self._tables:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
@@ -376,11 +386,11 @@ class Routes:
                 len(view.nodes),
                 view.partition_bits,
                 targets.primaries.tobytes(),
-                selection.reachable(targets).tobytes(),
+                self.asked(bucket, targets).tobytes(),
                 self.coordinators(bucket, ranking=ranking).tobytes(),
                 also.n if also else 0,
                 also.primaries.tobytes() if also else None,
-                selection.reachable(also).tobytes() if also else None,
+                self.asked(bucket, also).tobytes() if also else None,
                 bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
                 updaters,
                 forwards_updates,
