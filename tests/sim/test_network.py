@@ -30,7 +30,7 @@ def test_bandwidth_takes_time() -> None:
         near, far = await one.connect()
         near.transport.write(bytes(100_000))
         await asyncio.sleep(9)
-        assert not far.data
+        assert 85_000 < len(far.data) <= 90_000
         await asyncio.sleep(2)
         assert len(far.data) == 100_000
 

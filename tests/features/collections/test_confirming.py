@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from sadik.errors import Unavailable
@@ -17,8 +18,9 @@ class Confirmation:
 
     def __init__(self, live):
         self.node, self.outcomes, self.updates = Replica(), [], self
-        targets = SimpleNamespace(n=4, live_primaries=[live])
+        targets = SimpleNamespace(n=4, primaries=np.array([range(4)]))
         self.view = SimpleNamespace(targets=lambda *_: targets, partition_of=lambda digest: 0)
+        self.view.sites, self.view.up = [0] * 4, [number < live for number in range(4)]
         ExpiryConfirmer(self, self.node.store).confirm([self.node.plant(head(10, 50))], self.done)
 
     def done(self, confirmed, failed):
