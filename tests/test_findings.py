@@ -70,7 +70,7 @@ def test_vnodes(tmp_path):
     said("a repair takes about three times as long")
     assert few["repair_minutes"] / default["repair_minutes"] == approx(3, rel=0.35)
 
-    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| (.*) \|$", PAGE, re.M)
+    rows = re.findall(r"^\| `(\w+)` \| (\w+) \| (.*) \|$", PAGE.partition("slow links between")[0], re.M)
     assert len(rows) == 8
     for placement, count, cells in rows:
         row = row_of(table, placement=placement, vnodes=None if count == "none" else int(count))
