@@ -31,14 +31,16 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
-    """Names what happens once all nodes record."""
+def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Callable[[], object]], None]]:
+    """Names what happens once all nodes record. SIGINT works even if pytest runs as a background job."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
     follow = record._follow
 
     def plan(work: Callable[[], object]) -> None:
         monkeypatch.setattr(record, "_follow", lambda *arguments: (work(), follow(*arguments))[1])
 
-    return plan
+    yield plan
+    signal.signal(signal.SIGINT, before)
 
 
 def send(address: str, *commands: bytes) -> None:
