@@ -68,6 +68,7 @@ class PassedSeeds(msgspec.Struct):
     metavar="N",
     help="Number of worker processes.  [default: 1]",
 )
+@click.option("--only-sites", is_flag=True, help="Skip the seeds that draw no multi-site buckets.")
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
 @JSON_OPTION
 @click.pass_context
@@ -79,6 +80,7 @@ def campaign(
     first_seed: int | None,
     passed_file: str | None,
     jobs: int,
+    only_sites: bool,
     fail_fast: bool,
     as_json: bool,
 ) -> int:
@@ -88,13 +90,17 @@ def campaign(
     violates a law. Violations of law 4 during a network partition are only counted.
     """
     from sadik.sim.laws.campaign import Summary, verdicts
+    from sadik.sim.laws.drawing import is_across_sites
 
+    if only_sites and passed_file is not None:
+        raise click.UsageError("--passed records consecutive seeds, but --only-sites skips some")
     as_json = as_json or asked_for_json(context)
     first_seed = _first_seed(passed_file) if first_seed is None else first_seed
     minutes = _MINUTES if minutes is None and seeds is None else minutes
     clock, summary = SystemClock(), Summary()
     began_ns = clock.monotonic_ns()
-    results = verdicts(islice(count(first_seed), seeds), jobs)
+    chosen = (seed for seed in count(first_seed) if not only_sites or is_across_sites(seed))
+    results = verdicts(islice(chosen, seeds), jobs)
     with interruptible() as interrupted, progress_bar(as_json) as progress, closing(results):
         bar = progress.add_task("seeds", total=seeds, note="")
         for verdict in results:

@@ -71,3 +71,13 @@ def test_bad_input_is_refused_by_name(sim, tmp_path, arguments, reason):
     code, text = sim(*arguments)
     assert code == 2
     assert reason in text
+
+
+def test_a_campaign_of_sites_skips_the_other_seeds(sim, monkeypatch):
+    tried = []
+    monkeypatch.setattr(campaign, "try_seed", lambda seed: tried.append(seed) or Verdict(seed))
+    assert sim("campaign", "--first-seed", 0, "--seeds", 20, "--only-sites")[0] == 0
+    assert [campaign.draw_trial(seed).sites > 1 for seed in tried] == [True] * 20
+    code, text = sim("campaign", "--only-sites", "--passed", "passed.json")
+    assert code != 0
+    assert "--only-sites skips some" in text

@@ -104,6 +104,11 @@ def draw_trial(seed: int) -> TrialPlan:
     return plan if shape is None else across_sites(of_sites, plan)
 
 
+def is_across_sites(seed: int) -> bool:
+    """Whether the trial of a seed has the buckets and faults of ``sites.py``."""
+    return random.Random(f"sites {seed}").random() < _ACROSS_SITES
+
+
 def decode_trial(text: str) -> TrialPlan:
     """Decode a plan from JSON. Raises ValueError if it is none, or names an unknown part."""
     try:
