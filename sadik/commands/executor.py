@@ -201,6 +201,9 @@ class Executor:
         waking, on_spent = self._services.waking, pipeline.budget.on_spent
         if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
             return False
+        if pipeline.owner.is_repeated:
+            # The commands may stall this node themselves, and would go back and forth for ever.
+            return False
         jobs = [job for job in pipeline.jobs if job.reply is NOT_RUN]
         if any(map(_has_begun, jobs)) or not [job for job in jobs if job.writes]:
             return False

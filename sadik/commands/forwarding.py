@@ -225,6 +225,7 @@ class Forwarding:
                     pipeline.is_part,
                     session.origin,
                     session.is_monitored,
+                    job.node in pipeline.refusers,
                 )
             )
         return clients
@@ -258,6 +259,8 @@ class Forwarding:
                 if type(reply := answers[at]) is WithCalls:
                     answers[at], job.calls = reply.value
             job = jobs[0]
+            if answers[0] is NOT_RUN and node not in pipeline.refusers:
+                pipeline.refusers += (node,)
             may_repeat = is_in_time and (type(answers[0]) is Failure or (len(jobs) > 1 and not job.writes))
             if not (may_repeat and self._should_retry(node, pipeline, jobs, answers, is_lost)):
                 pipeline.deadline_ns = 0
@@ -431,6 +434,7 @@ class Forwarding:
                 sessions[place] = Session.of_node(*place)
             pipeline = Pipeline(sessions[place], budget, count, now_ns)
             pipeline.is_sent, pipeline.is_part, pipeline.sent = True, client.is_part, sent
+            pipeline.owner = client
             pipelines.append(pipeline)
             for words in client.commands:
                 self._add(pipeline, words)

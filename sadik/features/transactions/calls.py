@@ -71,6 +71,7 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     Attributes:
         is_part: The commands are parts of other commands.
         is_monitored: The replies should bring the calls of scripts along.
+        is_repeated: The receiver has returned these commands before.
     """
 
     bucket: BucketName
@@ -80,6 +81,7 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     is_part: bool = False
     origin: CallOrigin | None = None
     is_monitored: bool = False
+    is_repeated: bool = False
 
 
 class CallsRequest(Packed, array_like=True, frozen=True):

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
+from sadik.commands import transactions
 from sadik.sim import testbed
 from sadik.sim.node import HTTP_PORT, RESP_PORT
 
@@ -127,6 +128,27 @@ def test_a_client_that_closes_its_side_at_once_is_served_although_its_coordinato
         paused.pause()
         asyncio.get_running_loop().call_later(0.6, paused.resume)
         assert await ask(peer, "INCR {k}\r\nGETSET {k} 5\r\nINCR {k}") == b":1\r\n$1\r\n1\r\n:6\r\n"
+
+    play(story)
+
+
+def test_a_forwarded_transaction_that_stalls_its_coordinator_each_time_runs_once(monkeypatch):
+    async def story(bed):
+        coordinator, peer = await coordinator_and_peer(bed)
+        loop, prepare, stalls = asyncio.get_running_loop(), transactions.prepare, []
+
+        def prepare_slowly(server, pipeline, job):
+            if pipeline.session.from_node and len(stalls) < 5:
+                stalls.append(server.node.batches.node)
+                loop.now_s += 0.3
+            prepare(server, pipeline, job)
+
+        monkeypatch.setattr(transactions, "prepare", prepare_slowly)
+        reader, writer = await send(peer, "MULTI\r\nINCR {k}\r\nEXEC")
+        await reader.readuntil(b"*1\r\n:1\r\n")
+        writer.close()
+        assert stalls == [coordinator.name] * 2
+        assert await ask(peer, "GET {k}") == b"$1\r\n1\r\n"
 
     play(story)
 
