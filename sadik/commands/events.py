@@ -93,7 +93,8 @@ def _with_new(effect: CommandEffect, events: list[KeyEvent]) -> list[KeyEvent]:
 async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
     """Run a command that consists of other commands, whose own events would have other names."""
     session, name = call.session, call.job.command.name
-    if name not in COMPOSED:
+    # The client's node announces a relayed command.
+    if name not in COMPOSED or (session.from_node and session.origin and session.origin.event == ""):
         return await handler(call)
     origin = session.origin
     session.origin = replace(origin or CallOrigin(), event="")

@@ -385,6 +385,12 @@ class Forwarding:
         replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
         return replies[0]
 
+    async def relay(self, node: NodeId, session: Session, words: list[bytes]) -> Reply:
+        """Let a node run a client's command of many steps. The reply may be ``NOT_RUN``."""
+        clients = [CallsOfClient(session.bucket, 3, [words], session.quorums, False, session.origin)]
+        replies: list[Reply] = await result_of(partial(self._request, node, clients, _LENGTHY_MS, ()))
+        return replies[0]
+
     # The receiver.
 
     def _run_calls(self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer) -> None:

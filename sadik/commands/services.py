@@ -54,9 +54,11 @@ class AdmissionInterface(Protocol):
 
 
 class ForwardingInterface(Protocol):
-    """The method of ``Forwarding`` for a command that one given node must run."""
+    """The methods of ``Forwarding`` for a command that one given node must run."""
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply: ...
+
+    async def relay(self, node: NodeId, session: Session, words: list[bytes]) -> Reply: ...
 
 
 class CommitOrderInterface(Protocol):

@@ -61,8 +61,6 @@ IN_EXACT_BUCKETS = {"MOVE": 6}
 """In an exact bucket all other commands take two round trips: one to the owner, and its own."""
 WITHIN_A_SITE = {"SADIK.EXPLAIN": 1}
 """With ``local`` quorums only this command waits for another site, because it shows all replicas."""
-TO_A_HOME = {"MOVE": 3}
-"""From another site only this command takes more than one round trip, because it writes to two buckets."""
 
 _GROUP = examples.CONTENTS["jobs"].replace("KEY", "new:#")
 EXAMPLES = [
@@ -284,7 +282,7 @@ def test_a_command_on_one_key_takes_no_round_trip_at_home_and_one_elsewhere(size
         for node in sites.at("z1")[:2]:
             faults |= await faults_at(sites, node, within_a_site, next(tags))
         for node in sites.at("z0"):
-            faults |= await faults_at(sites, node, lambda words: TO_A_HOME.get(name_of(words), 1), next(tags))
+            faults |= await faults_at(sites, node, lambda words: 1, next(tags))
         return faults
 
     check(at_distance(200, story, nodes=2 * size, zones=2))

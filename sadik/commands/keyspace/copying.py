@@ -25,8 +25,9 @@ from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.keyspace.transfers import BOTH_KEYS_MAY_EXIST, TransferEnd
 from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
-from sadik.commands.values import OK, Reply, unwrapped
+from sadik.commands.values import NOT_RUN, OK, Reply, unwrapped
 from sadik.features.access.rights import Right
+from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.node.data.records import Record
 
@@ -198,6 +199,16 @@ async def copy_to_database(call: Call) -> Reply:
     return 1 if pages and await destination.write(pages, replaces, ADD) else 0
 
 
+def _node_at_remote_home(call: Call, key: bytes) -> NodeId | None:
+    """A node that holds a client's key, if its bucket has a home and that is another site."""
+    services, bucket = call.server.node, call.session.bucket
+    if call.session.from_node or not services.buckets.properties(bucket).home:
+        return None
+    node, view = services.routing.holder(bucket, key), services.batches.view
+    is_remote = node in view.nodes and view.sites[view.nodes.index(node)]
+    return node if node and is_remote and not services.peers.is_silent(node) else None
+
+
 async def move(call: Call) -> Reply:
     """MOVE key db: 1 if the key exists, and the other database had no such key."""
     _, key, number = call.arguments
@@ -205,6 +216,11 @@ async def move(call: Call) -> Reply:
     if bucket == call.session.bucket:
         raise CommandError(_SAME_KEY)
     source, destination = _ends(call, key, bucket)
+    if (node := _node_at_remote_home(call, key)) is not None:
+        # Each step would cross the link.
+        reply = await call.server.executor.forwarding.relay(node, call.session, call.arguments)
+        if reply is not NOT_RUN:
+            return reply
     for _try in range(_TRIES_MAX):
         pages = await source.read()
         if not (pages and await destination.write(pages, replaces=False)):
