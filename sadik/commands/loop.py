@@ -374,6 +374,9 @@ class TransactionLoop:
         for record in self._transaction.used[job.used_first : job.used_stop]:
             if record.digest in outcome.of_reads:
                 return (outcome.of_writes if written else outcome.of_reads)[record.digest]
+            if job.writes and record.digest in outcome.of_writes and not self._transaction.has_loans:
+                # The command may have changed nothing only because of the write that has failed.
+                return outcome.of_writes[record.digest]
         return None
 
     def _answer(self, pipeline: Pipeline, job: Job, result: Reply) -> None:

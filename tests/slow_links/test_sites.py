@@ -400,3 +400,68 @@ def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
         assert 0 < refused < len(KEYS)
 
     across(story, 6, 3)
+
+
+@pytest.mark.parametrize(
+    ("write", "update", "read", "result"),
+    [
+        ("SET k v", "DEL k", "GET k", None),
+        ("SET k v EX 100", "PERSIST k", "TTL k", -1),
+        ("SET other v", "SETNX k v", "GET k", "v"),
+        ("SADD k a b", "DEL k", "SCARD k", 0),
+        ("SADD k a b", "SREM k a", "SMEMBERS k", ["b"]),
+        ("ZADD k 1 a 2 b", "ZREMRANGEBYSCORE k 1 1", "ZRANGE k 0 -1", ["b"]),
+    ],
+)
+@pytest.mark.parametrize("quorums", [{"r": "local", "w": "each"}, {"r": 1, "w": 2}], ids=["each", "all"])
+def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, write, update, read, result):
+    async def story(sites):
+        await sites.set_bucket(**quorums)
+        near, far = sites.names[:: -1 if sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") else 1]
+        first, second, reader = [await sites.connect(name) for name in (near, near, far)]
+        await first(*write.split())
+        first.send(update.split())
+        await asyncio.sleep(0.005)
+        assert await sites.counted(second(*update.split())) == (0, 1)
+        assert await reader(*read.split()) == result
+        assert await first.take() == 1
+        # Without the other site, a repetition must not turn an unknown outcome into a success.
+        await first("DEL", "k")
+        await first(*write.split())
+        sites.cut([near], [far])
+        assert "may have been applied" in (await first(*update.split())).text
+        await asyncio.sleep(5)
+        assert "nothing was done" in (await second(*update.split())).text
+
+    across(story, 2)
+
+
+def test_a_delete_does_not_succeed_on_a_failed_delete_of_the_same_commit():
+    async def story(sites):
+        node = sites.cluster.nodes["n1"].node.routing.route(b"0", b"k") or "n1"
+        client = await sites.connect(node)
+        await client("SET", "k", "v")
+        client.send(["GETDEL", "k"])
+        client.send(["GETDEL", "k"])
+        await sites.rest(1.25)
+        sites.cut([node], [name for name in sites.names if name != node])
+        for _ in range(2):
+            assert "may have been applied" in (await client.take()).text
+
+    across(story, 3, 3)
+
+
+def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
+    async def story(sites):
+        await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
+        client, subscriber = await sites.connect("n2"), await sites.connect("n2")
+        await client("CONFIG", "SET", "notify-keyspace-events", "Kg")
+        await subscriber("PSUBSCRIBE", "__keyspace@*")
+        await client("RPUSH", "k", "a", "b")
+        assert [await client("MOVE", "k", "1") for _ in range(2)] == [1, 0]
+        await client("SELECT", "1")
+        assert await client("LRANGE", "k", "0", "-1") == ["a", "b"]
+        await client("DEL", "k")
+        assert [(await subscriber.take())[-1] for _ in range(3)] == ["move_from", "move_to", "del"]
+
+    across(story, 2)

@@ -27,6 +27,7 @@ from sadik.features.transactions import fingerprints
 from sadik.features.transactions.interface import SUCCESS, CommitOutcome
 from sadik.features.transactions.routes import RouteCache
 from sadik.features.transactions.transaction import Transaction
+from sadik.features.transactions.write_back import records_to_write_back, write_back
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
@@ -291,12 +292,21 @@ class QuorumReplication:
         done: Callable[[CommitOutcome], None],
         is_update: bool = False,
     ) -> Failures | None:
-        records = transaction.changes()
+        records, bucket = transaction.changes(), transaction.bucket
+        given, tell = None if options is DEFAULT else options, partial(_tell, done)
+        # A loan is no result yet. The command that takes the element writes it.
+        may_write_back = is_update and transaction.asks and not transaction.has_loans
+        if (
+            may_write_back
+            and self._sizes_for(bucket, options).needs_write_back(self._facts(bucket).n)
+            and (read := records_to_write_back(transaction))
+        ):
+            batches, store = self._batches, self._store
+            tell = partial(write_back, batches, store, read, given, deadline_ns, tell, bool(records))
         if not records:
-            done(SUCCESS)
+            tell({})
             return None
-        given = None if options is DEFAULT else options
-        return self._updates.commit(records, given, deadline_ns, partial(_tell, done), is_update)
+        return self._updates.commit(records, given, deadline_ns, tell, is_update)
 
 
 def _note_asked(copies: RemoteCopies, records: list[Record]) -> None:

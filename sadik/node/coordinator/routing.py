@@ -32,7 +32,7 @@ from sadik.node.data.items import HashedKey
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection import Integers, LocalQuorums, Mask, Numbers, mask_of
-from sadik.node.quorums.sizes import QuorumSizes
+from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of
 
 _TABLES_MAX: Final = 128
 """Limits the cached tables, because a policy may give a new ranking every millisecond."""
@@ -371,12 +371,15 @@ class Routes:
         if (routes := self.of(bucket)) is not self:
             return routes.table(bucket, forwards_updates=forwards_updates, ranking=ranking)
         rules = self._rules(bucket)
-        key = rules, bucket.properties.r is None, bucket.properties.w == "each", forwards_updates, ranking
+        key = rules, bucket.properties.r, bucket.properties.w, forwards_updates, ranking
         if key not in self._tables:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
             view, targets, updaters = self.view, rules[0].targets, None
-            if not (rules[0].is_anywhere or view.alone):
+            if quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n):
+                # Only handlers write back, so the kernel leaves all updates to them.
+                updaters = np.full(len(targets.primaries), NOBODY, dtype=np.uint16).tobytes()
+            elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
             also, serving = targets.also, self.serving(bucket)

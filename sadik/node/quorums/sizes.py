@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from sadik.kernels import quorum
 from sadik.members.copies import count_of
 from sadik.node.buckets.quorum_names import OF_SITES, Quorum
 from sadik.node.buckets.registry import BucketProperties
@@ -25,6 +26,12 @@ class QuorumSizes(NamedTuple):
     def write(self) -> int:
         """The fewest replicas that have an acknowledged write."""
         return max(self.w, self.pw, 1)
+
+    def needs_write_back(self, n: int) -> bool:
+        """Whether each read quorum intersects each write quorum, but not each other read quorum."""
+        if self.r == quorum.LOCAL:
+            return n > 1 and self.w in (quorum.EACH, n)
+        return 0 < 2 * self.r <= n < self.r + self.w
 
 
 def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None, n: int) -> QuorumSizes:

@@ -1,0 +1,73 @@
+"""Write-back: an update that finds its work done replicates what it has found.
+
+A DEL that returns 0 may have met the tombstone of an unfinished DEL. If read quorums do not intersect, as
+with ``r=local`` and ``w=each``, other readers would still see the value. So the update waits until W replicas
+have the records that it has read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from sadik.errors import SadikError, Unavailable
+from sadik.features.transactions.transaction import Transaction
+from sadik.kernels import batch as columns
+from sadik.kernels import quorum, versions
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.updates import Failures, by_key
+from sadik.node.data.records import Record
+from sadik.node.data.store import Store
+from sadik.node.quorums.options import RequestOptions
+
+
+def records_to_write_back(transaction: Transaction) -> list[Record]:
+    """The stored records that a run has read and not changed. Of a changed key, only tombstones matter."""
+    written = transaction.keys_written(0, len(transaction.log))
+    return [
+        record
+        for key in dict.fromkeys(transaction.used)
+        for record in (key, *(key.collection.records if key.collection else ()))
+        if record.stored and not (record.changed or record.is_foreign)
+        if key not in written or versions.is_dead(record.stored)
+        # Replicas remove flushed and expired values in their own time.
+        if versions.stamp_max(record.stored) > record.floor
+        if not 0 < versions.all_gone_at(record.stored) <= record.now_ms
+    ]
+
+
+def write_back(
+    batches: Batches,
+    store: Store,
+    records: list[Record],
+    options: RequestOptions | None,
+    deadline_ns: int,
+    done: Callable[[Failures], None],
+    has_written: bool,
+    failures: Failures,
+) -> None:
+    """Send this replica's present sets of some records to the others, after a commit with ``failures``."""
+
+    def fail(some: list[Record], error: SadikError) -> None:
+        if has_written:
+            text = "too few replicas have confirmed what the command has read; may have been applied"
+            error = Unavailable(text, maybe_applied=True)
+        failures.update(by_key(some, error) | failures)
+
+    def on_answered(batch: columns.Batch, runs: Sequence[int]) -> None:
+        for i, error in batch.errors.items():
+            fail([found[i][0]], error)
+        done(failures)
+
+    try:
+        sets = store.sets([record.digest for record in records])
+        found = [(record, stored) for record, stored in zip(records, sets, strict=True) if stored]
+        batch = columns.Batch.of_sets([(record.digest, record.name, stored) for record, stored in found])
+        store.lay_out(batch)
+    except SadikError as error:
+        fail(records, error)
+        done(failures)
+        return
+    flight = Flight(batch, [batch.count], on_answered, batches.now_ns(), deadline_ns, options)
+    batches.route(flight, quorum.PEER)
+    batches.ask(flight, 0)
