@@ -465,3 +465,21 @@ def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
         assert [(await subscriber.take())[-1] for _ in range(3)] == ["move_from", "move_to", "del"]
 
     across(story, 2)
+
+
+def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each_other():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), **LOCAL)
+        batches, links = sites.cluster.nodes["n1"].node.batches, [(["n1"], ["n2", "n3"]), (["n3"], ["n4"])]
+        for ends in links:
+            sites.cut(*ends)
+        await asyncio.sleep(8)
+        epochs = batches.routes.site.epochs
+        await asyncio.sleep(8)
+        assert batches.routes.site.epochs == epochs
+        for ends in links:
+            sites.cut(*ends, is_cut=False)
+        await asyncio.sleep(15)
+        assert not batches.routes.site.choice.passed_over
+
+    across(story, 4)

@@ -270,6 +270,9 @@ class SiteScope(Scope):
         """A node that starts must first hear whether other sites keep hints for it."""
         if self.is_starting and self._is_linking(now):
             return False
+        # A member that runs beyond broken links would demote this node again at once.
+        if not self.agreement.choice.topology.indirect.isdisjoint(members):
+            return False
         return not now.reached or super()._is_in_touch(now, members)
 
     def _is_needed(self, members: Collection[NodeId]) -> bool:
