@@ -142,10 +142,25 @@ class Ledger:
             elif write.done and write.end_ms < read.start_ms:
                 begun = [one for one in rivals if one.start_ms < read.end_ms]
                 if not (begun or self._may_evict or may_expire_ms <= read.end_ms):
-                    law = self._unless_sloppy(Law.KEPT, [read])
+                    is_concurrent = self._has_missed_delete(write, enders)
+                    law = Law.ORDER if is_concurrent else self._unless_sloppy(Law.KEPT, [read])
                     yield Finding(law, f"{value} of {write} is missing for {read}")
                 elif missed is None and may_expire_ms > read.end_ms and not self._may_evict:
                     missed = read if all(one.until_ms < read.start_ms for one in (write, *begun)) else None
+
+    def _has_missed_delete(self, write: Call, deletes: Iterable[Call]) -> bool:
+        """Whether an increment's reply proves it concurrent with a delete across a network partition.
+
+        Each increment is another power of two, so the sum shows if it includes one from before the delete.
+        """
+        is_split = partial(self._trial.is_split, self._bucket)
+        if write.words[0] not in ("INCRBY", "HINCRBY") or not is_split(write.start_ms, write.end_ms):
+            return False
+        summed = [one for one in self._writes.values() if int(one.words[-1]) & write.reply]
+        since_ms = min([one.start_ms for one in summed], default=math.inf) - self._margin_ms
+        return any(
+            since_ms < one.end_ms < write.start_ms and is_split(one.start_ms, one.end_ms) for one in deletes
+        )
 
     def _runs_until_ms(self, call: Call) -> float:
         """The latest time at which a node may execute a call. A recovered cluster holds no request back."""

@@ -118,3 +118,19 @@ def test_a_failed_delete_cannot_remove_what_was_written_after_the_recovery():
 def test_a_cache_may_lose_a_value_but_may_not_bring_one_back():
     assert judged("added 0 a, read 10", may_evict=True) == [set(), set()]
     assert judged("added 0 a, deleted 10, read 20 a", may_evict=True) == [{Law.GONE}, set()]
+
+
+@pytest.mark.parametrize(
+    ("total", "split", "is_violation"),
+    [(3, [0, 45], False), (2, [0, 45], True), (3, [0, 30], True), (3, [30, 45], True)],
+)
+def test_a_delete_may_remove_only_an_increment_that_a_partition_made_concurrent(total, split, is_violation):
+    trial = Trial(TrialPlan(1, 3, (BucketPlan("b", ()),), ()), float)
+    trial.split.spans.append(split)
+    ledger = Ledger(trial, "b", "key")
+    ledger.added(Call("n1", ("INCRBY", "key", 1), 0, 5, "done", 1), "v0")
+    ledger.deleted(Call("n2", ("DEL", "key"), 20, 25, "done", 1))
+    ledger.added(Call("n1", ("INCRBY", "key", 2), 40, 45, "done", total), "v1")
+    ledger.read(Call("n1", ("GET", "key"), 60, 65, "done"), [])
+    ledger.check()
+    assert [law for law, _ in trial.verdict.violations] == [Law.KEPT] * is_violation
