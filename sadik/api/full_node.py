@@ -187,6 +187,7 @@ class FullNode(Node):
             self.meter,
             timeout_ms,
             before_reply=lambda name: self.conversions.yield_to_driver(name),
+            running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
         )
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
         participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)

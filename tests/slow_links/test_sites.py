@@ -483,3 +483,21 @@ def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each
         assert not batches.routes.site.choice.passed_over
 
     across(story, 4)
+
+
+@pytest.mark.parametrize("node", ["n2", "n3"])
+def test_a_change_of_home_is_refused_while_broken_links_keep_writes_from_the_new_home(node):
+    async def story(sites):
+        await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)
+        sites.cut(["n1"], ["n2"])
+        await asyncio.sleep(5)
+        assert await (await sites.connect("n1"))("SET", "job", "1") == OK
+        response = await sites.request(node, "PATCH", "/v1/buckets/0", b'{"home": "z1"}')
+        assert (response.status, response.document["outcome"]) == (503, "refused")
+        assert "node n1" in response.document["detail"]
+        # A dead home does not block the change.
+        sites.cluster.nodes["n1"].kill()
+        await asyncio.sleep(3)
+        assert (await sites.request(node, "PATCH", "/v1/buckets/0", b'{"home": "z1"}')).status == 200
+
+    across(story, 3, 3)

@@ -138,7 +138,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
         has_records: The node stores a record of the bucket.
         has_hints: The node keeps hints, of any bucket.
         usage: With the data of the bucket. None from earlier versions.
-        is_drained: After a hold: the node's requests have ended, and it keeps no hint for a node that is up.
+        is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
     """
 
     facts: bytes

@@ -44,6 +44,7 @@ class WritePauses(Feature):
 
     Args:
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
+        running: Gives this node and all that any path of links leads to.
     """
 
     def __init__(
@@ -57,8 +58,9 @@ class WritePauses(Feature):
         meter: UsageMeter,
         timeout_ms: int,
         before_reply: Callable[[bytes], Awaitable[None]],
+        running: Callable[[], set[NodeId]],
     ) -> None:
-        self._before_reply = before_reply
+        self._before_reply, self._running = before_reply, running
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -148,10 +150,8 @@ class WritePauses(Feature):
         return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
 
     @asynccontextmanager
-    async def replicated(
-        self, name: bytes, nodes: Collection[NodeId], repairing: Collection[NodeId]
-    ) -> AsyncIterator[None]:
-        """Pause a bucket once all of some nodes have its writes. They get its new facts before writes resume.
+    async def replicated(self, name: bytes, repairing: Collection[NodeId]) -> AsyncIterator[None]:
+        """Pause a bucket once all running nodes have its writes. They get its new facts before writes resume.
 
         Args:
             repairing: These nodes run anti-entropy first, because a node that has crashed leaves no hints.
@@ -160,11 +160,13 @@ class WritePauses(Feature):
         """
         request = PauseRequest(name, repairs=True)
         all_replies(await self._endpoint.ask_all(repairing, request, timeout_ms=_REPAIR_MS), _unconfirmed)
+        nodes = self._running()
         try:
             for attempt in range(_REPLICATION_ATTEMPTS):
                 if attempt:
                     await self.tell(name, nodes)
                     await asyncio.sleep(_LEASE_MS / 1000)
+                    nodes = self._running()
                 # The first round ends the requests of clients, and the second the writes that they forwarded.
                 await self.hold(name, nodes)
                 replies = await self.hold(name, nodes)
@@ -217,7 +219,7 @@ class WritePauses(Feature):
             any(map(engine.count_bytes, spaces)),
             self._hints.has_sets,
             self._meter.usage(bucket),
-            is_drained and not any(map(self._peers.is_up, self._hints.waiting)),
+            is_drained and (self._running() - {self._peers.node}).isdisjoint(self._hints.waiting),
         )
 
     async def hold_here(self, name: bytes, holder: str = "") -> bool:

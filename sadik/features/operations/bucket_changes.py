@@ -146,7 +146,7 @@ class BucketChanges:
         waits = moves_home and known.stored and "local" in (known.properties.w, properties.w)
         nodes = [self._members.me, *self._members.linked()]
         serving = [node for node in nodes if (properties.home or None) in (None, layout.zones.get(node))]
-        async with self._pauses.replicated(bucket, nodes, serving) if waits else nullcontext():
+        async with self._pauses.replicated(bucket, serving) if waits else nullcontext():
             if known.is_converted:
                 raise being_converted(bucket)
             stamp = self._store.stamp_above(0)
