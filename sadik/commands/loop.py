@@ -374,7 +374,8 @@ class TransactionLoop:
         for record in self._transaction.used[job.used_first : job.used_stop]:
             if record.digest in outcome.of_reads:
                 return (outcome.of_writes if written else outcome.of_reads)[record.digest]
-            if job.writes and record.digest in outcome.of_writes and not self._transaction.has_loans:
+            has_failed = record.digest in outcome.of_writes
+            if has_failed and _asks_for_change(job) and not self._transaction.has_loans:
                 # The command may have changed nothing only because of the write that has failed.
                 return outcome.of_writes[record.digest]
         return None
@@ -446,6 +447,11 @@ def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
         job.finish(refusal(cause))
     else:
         job.wait = partial(asyncio.sleep, TICK_MS / 1000)
+
+
+def _asks_for_change(job: Job) -> bool:
+    """GETEX has the flag of a write, but without an option it only reads."""
+    return job.writes and not (job.command.name == "getex" and len(job.arguments) == 2)
 
 
 def _deletes_later(job: Job) -> bool:
