@@ -501,3 +501,40 @@ def test_a_change_of_home_is_refused_while_broken_links_keep_writes_from_the_new
         assert (await sites.request(node, "PATCH", "/v1/buckets/0", b'{"home": "z1"}')).status == 200
 
     across(story, 3, 3)
+
+
+def test_a_change_of_home_does_not_undo_a_conversion_that_overtakes_it():
+    async def story(sites):
+        await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
+        client, exchange = await sites.connect("n1"), sites.cluster.nodes["n2"].node.exchange
+        await client("MSET", *KEYS)
+        exchange.compare_with_live = lambda timeout_ms: asyncio.sleep(30, True)
+        move = asyncio.ensure_future(sites.request("n1", "PATCH", "/v1/buckets/0", b'{"home": "z1"}'))
+        await sites.rest()
+        await sites.set_bucket(together=True, slots=False)
+        assert b"was converted meanwhile" in (await move).body
+        assert await client("MGET", *KEYS[::2]) == KEYS[1::2]
+
+    across(story, 2)
+
+
+def test_a_switch_to_local_quorums_waits_for_the_writes_on_their_way_to_a_site():
+    async def story(sites):
+        nodes = sites.cluster.nodes
+        sites.cluster.network.path(nodes["n1"].host, nodes["n2"].host).draw_s = lambda: 0.1
+        assert await (await sites.connect("n1"))("SET", "cart", "milk") == OK
+        response = await sites.request("n2", "PATCH", "/v1/buckets/0", b'{"r": "local", "w": "local"}')
+        assert response.status == 200
+        assert await (await sites.connect("n2"))("GET", "cart") == "milk"
+        assert {node.node.buckets.properties(b"0").w for node in nodes.values()} == {"local"}
+
+    across(story, 3)
+
+
+def test_a_site_can_switch_to_local_quorums_just_after_it_is_cut_off():
+    async def story(sites):
+        sites.cut(sites.at("z0"), sites.at("z1"))
+        await sites.set_bucket(**LOCAL)
+        assert await (await sites.connect("n1"))("SET", "cart", "milk") == OK
+
+    across(story, 2)

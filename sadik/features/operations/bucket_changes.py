@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import msgspec
 import numpy as np
@@ -25,7 +25,7 @@ from sadik.members.view import View, order_by
 from sadik.node import levels
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike
-from sadik.node.buckets.registry import BucketProperties, check_properties
+from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.service import SyncService
@@ -120,9 +120,7 @@ class BucketChanges:
             self._members.check_level(levels.FORWARDED_UPDATES, "updates anywhere")
         elif properties.updates:
             self._members.check_level(levels.PAUSES, f"buckets with updates={properties.updates}")
-        converts = bool(properties.consistent) != known.is_exact or not are_placed_alike(
-            known.properties, properties
-        )
+        converts = _needs_conversion(known.properties, properties)
         if converts:
             self._check_conversion(
                 bucket,
@@ -142,15 +140,32 @@ class BucketChanges:
         if converts:
             await self._conversions.run(bucket, properties)
             return
-        # A local quorum at the new home would miss the writes that are still on their way there.
-        waits = moves_home and known.stored and "local" in (known.properties.w, properties.w)
-        nodes = [self._members.me, *self._members.linked()]
-        serving = [node for node in nodes if (properties.home or None) in (None, layout.zones.get(node))]
-        async with self._pauses.replicated(bucket, serving) if waits else nullcontext():
+        async with self._catching_up(known, properties):
+            known = self._buckets.get(bucket)
             if known.is_converted:
                 raise being_converted(bucket)
+            if _needs_conversion(known.properties, properties):
+                raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
             stamp = self._store.stamp_above(0)
             await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
+
+    @asynccontextmanager
+    async def _catching_up(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
+        """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some."""
+        before, home, members = bucket.properties, after.home or None, self._members
+        switches = any(
+            (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
+        )
+        async with AsyncExitStack() as stack:
+            if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
+                zones = members.view.layout.zones
+                serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
+                await stack.enter_async_context(self._pauses.replicated(bucket.name, serving))
+            elif switches and len(members.view.site_names) > 1 and members.has_level(levels.PAUSES):
+                # A site that is being cut off must be able to switch, to keep serving.
+                with suppress(Unavailable):
+                    await stack.enter_async_context(self._pauses.replicated(bucket.name, ()))
+            yield
 
     async def remove(self, bucket: bytes) -> bool:
         """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""
@@ -203,6 +218,10 @@ class BucketChanges:
                 f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
                 "because all of these nodes are joining or leaving"
             )
+
+
+def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:
+    return bool(before.consistent) != bool(after.consistent) or not are_placed_alike(before, after)
 
 
 def _may_be_done(failure: BaseException) -> bool:
