@@ -26,11 +26,13 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final, NamedTuple, Protocol
 
+from sadik.env.awaiting import until
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError
 from sadik.kernels import digest, merkle, replica, versions
 from sadik.kernels.buffers import Hasher
 from sadik.members.copies import Copies, check_copies, in_order
 from sadik.node.data.items import Item
+from sadik.node.data.trees import Trees
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_messages import Call
@@ -40,6 +42,7 @@ from sadik.storage.engine import DIGEST_BYTES
 CANDIDATES_MAX: Final = 32768
 """The most differing keys that are gathered before a pause: 5 MiB, and 31 pauses for 1 M keys.
 """
+_FLUSH_WAIT_MS: Final = 5000
 _MUCH: Final = 1 / 8
 """A replica that lacks this share of some partitions gets them whole. A key in a page takes a twentieth of
 the time of a single repair, but pages also carry the values that the replica has."""
@@ -155,6 +158,7 @@ class MerkleComparison:
             await self._compare(n)
 
     async def _compare(self, n: Copies) -> None:
+        await wait_for_flushes(self._trees)
         shared = self._shared(n)
         self._progress.partitions_total += len(shared)
         built = [partition for partition in shared if self._trees.is_built(partition)]
@@ -208,6 +212,7 @@ class MerkleComparison:
 
     async def _descend(self, n: Copies, partitions: Sequence[int]) -> list[int]:
         """The leaves in which some partitions differ, numbered over all partitions."""
+        await wait_for_flushes(self._trees)
         built = [partition for partition in partitions if self._trees.is_built(partition)]
         self._missed.update(set(partitions) - set(built))
         # Keep these trees, because a rebuild during the descent would show false differences.
@@ -382,6 +387,12 @@ class MerkleComparison:
         """Count the refused items of a merge, and return the keys that it has changed."""
         self._progress.keys_refused += sum(s not in (replica.MERGED, replica.KNOWN) for s in statuses)
         return {key for (key, _, _), status in zip(items, statuses, strict=True) if status == replica.MERGED}
+
+
+async def wait_for_flushes(trees: Trees) -> None:
+    """Wait until flushed keys have left the trees. Otherwise frequent flushes would spoil every round."""
+    if trees.leaving:
+        await until(lambda: not trees.leaving, _FLUSH_WAIT_MS)
 
 
 def _parts(numbers: Sequence[int], size: int) -> Iterator[Sequence[int]]:

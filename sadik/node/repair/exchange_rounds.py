@@ -34,7 +34,12 @@ from sadik.node.pace import Pace
 from sadik.node.quorums import selection
 from sadik.node.repair import exchange_messages as messages
 from sadik.node.repair.exchange_answers import ExchangeResponder
-from sadik.node.repair.exchange_comparison import ExchangeProgress, MerkleComparison, PageCopier
+from sadik.node.repair.exchange_comparison import (
+    ExchangeProgress,
+    MerkleComparison,
+    PageCopier,
+    wait_for_flushes,
+)
 from sadik.node.repair.exchange_messages import Begin
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
@@ -375,9 +380,11 @@ class Exchanges(BackgroundWorker):
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
         await self._pace.rest()
+        question = messages.decode_question(payload)
+        if isinstance(question, messages.Roots | messages.Nodes):
+            await wait_for_flushes(self._holdings.trees)
         began_ns = self._clock.monotonic_ns()
         try:
-            question = messages.decode_question(payload)
             reply = self._responder.answer(question)
         finally:
             self._pace.count(self._clock.monotonic_ns() - began_ns)
