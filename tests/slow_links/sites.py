@@ -105,9 +105,9 @@ class Sites:
         for one, other in [*product(some, others), *product(others, some)]:
             (network.close_path if is_cut else network.open_path)(nodes[one].host, nodes[other].host)
 
-    async def set_bucket(self, **properties: Any) -> None:
-        """Change database 0, and wait until all nodes route by the new properties."""
-        response = await self.request("n1", "PATCH", "/v1/buckets/0", msgspec.json.encode(properties))
+    async def set_bucket(self, name: str = "0", **properties: Any) -> None:
+        """Change a bucket, and wait until all nodes route by the new properties."""
+        response = await self.request("n1", "PATCH", f"/v1/buckets/{name}", msgspec.json.encode(properties))
         assert response.status == 200, response
         await asyncio.sleep(3)
         await self.until(lambda: self.cluster.nodes["n1"].node.members.view.layout.is_settled, "a move ends")

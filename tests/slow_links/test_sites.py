@@ -413,7 +413,9 @@ def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
         ("ZADD k 1 a 2 b", "ZREMRANGEBYSCORE k 1 1", "ZRANGE k 0 -1", ["b"]),
     ],
 )
-@pytest.mark.parametrize("quorums", [{"r": "local", "w": "each"}, {"r": 1, "w": 2}], ids=["each", "all"])
+@pytest.mark.parametrize(
+    "quorums", [{"r": "local", "w": "each"}, {"r": 1, "w": "each"}, {"r": 1, "w": 2}], ids=str
+)
 def test_an_update_without_effect_completes_the_write_that_it_has_seen(quorums, write, update, read, result):
     async def story(sites):
         await sites.set_bucket(**quorums)
@@ -453,7 +455,8 @@ def test_a_delete_does_not_succeed_on_a_failed_delete_of_the_same_commit():
 
 def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
     async def story(sites):
-        await sites.set_bucket(n=copies(1), home="z0", **LOCAL)
+        for bucket in "01":
+            await sites.set_bucket(bucket, n=copies(1), home="z0", **LOCAL)
         client, subscriber = await sites.connect("n2"), await sites.connect("n2")
         await client("CONFIG", "SET", "notify-keyspace-events", "Kg")
         await subscriber("PSUBSCRIBE", "__keyspace@*")
@@ -463,6 +466,21 @@ def test_a_move_that_is_relayed_to_the_home_has_its_events_once():
         assert await client("LRANGE", "k", "0", "-1") == ["a", "b"]
         await client("DEL", "k")
         assert [(await subscriber.take())[-1] for _ in range(3)] == ["move_from", "move_to", "del"]
+
+    across(story, 2)
+
+
+def test_a_repair_compares_all_partitions_right_after_a_flush():
+    async def story(sites):
+        client = await sites.connect("n1")
+        for _ in range(3):
+            await client("MSET", *map(str, range(1200)))
+            await client("FLUSHDB")
+            repair = await sites.request("n1", "POST", "/v1/repair", b"{}")
+            while repair.document["running"]:
+                await sites.rest()
+                repair = await sites.request("n1", "GET", "/v1/repair")
+            assert (repair.document["partitions_unbuilt"], repair.document["errors"]) == (0, [])
 
     across(story, 2)
 

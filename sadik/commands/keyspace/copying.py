@@ -199,10 +199,11 @@ async def copy_to_database(call: Call) -> Reply:
     return 1 if pages and await destination.write(pages, replaces, ADD) else 0
 
 
-def _node_at_remote_home(call: Call, key: bytes) -> NodeId | None:
-    """A node that holds a client's key, if its bucket has a home and that is another site."""
+def _node_at_remote_home(call: Call, key: bytes, destination: bytes) -> NodeId | None:
+    """A node that holds a client's key, if another site is the home of its bucket and of the destination."""
     services, bucket = call.server.node, call.session.bucket
-    if call.session.from_node or not services.buckets.properties(bucket).home:
+    home = services.buckets.properties(bucket).home
+    if call.session.from_node or not home or home != services.buckets.properties(destination).home:
         return None
     node, view = services.routing.holder(bucket, key), services.batches.view
     is_remote = node in view.nodes and view.sites[view.nodes.index(node)]
@@ -216,7 +217,7 @@ async def move(call: Call) -> Reply:
     if bucket == call.session.bucket:
         raise CommandError(_SAME_KEY)
     source, destination = _ends(call, key, bucket)
-    if (node := _node_at_remote_home(call, key)) is not None:
+    if (node := _node_at_remote_home(call, key, bucket)) is not None:
         # Each step would cross the link.
         reply = await call.server.executor.forwarding.relay(node, call.session, call.arguments)
         if reply is not NOT_RUN:

@@ -28,10 +28,10 @@ class QuorumSizes(NamedTuple):
         return max(self.w, self.pw, 1)
 
     def needs_write_back(self, n: int) -> bool:
-        """Whether each read quorum intersects each write quorum, but not each other read quorum."""
+        """True if reads must see every acknowledged write, although two read quorums may be disjoint."""
         if self.r == quorum.LOCAL:
             return n > 1 and self.w in (quorum.EACH, n)
-        return 0 < 2 * self.r <= n < self.r + self.w
+        return 0 < 2 * self.r <= n and (self.w == quorum.EACH or n < self.r + self.w)
 
 
 def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None, n: int) -> QuorumSizes:

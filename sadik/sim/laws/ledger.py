@@ -156,7 +156,8 @@ class Ledger:
         is_split = partial(self._trial.is_split, self._bucket)
         if write.words[0] not in ("INCRBY", "HINCRBY") or not is_split(write.start_ms, write.end_ms):
             return False
-        summed = [one for one in self._writes.values() if int(one.words[-1]) & write.reply]
+        total = 0 if ";" in write.words else write.reply
+        summed = [one for value, one in self._writes.items() if total >> int(value[1:]) & 1]
         since_ms = min([one.start_ms for one in summed], default=math.inf) - self._margin_ms
         return any(
             since_ms < one.end_ms < write.start_ms and is_split(one.start_ms, one.end_ms) for one in deletes
