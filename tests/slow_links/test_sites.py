@@ -485,6 +485,18 @@ def test_a_repair_compares_all_partitions_right_after_a_flush():
     across(story, 2)
 
 
+def test_an_increment_is_relayed_whole_by_a_node_that_reaches_w_replicas_but_not_r():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2, 3), w=3)
+        sites.cut(["n5"], ["n1", "n3", "n4"])
+        await asyncio.sleep(8)
+        async with Counting(sites, ["n5", "n5", "n2"]) as clients:
+            await asyncio.sleep(4)
+        assert not clients.errors
+
+    across(story, 6, 3)
+
+
 def test_two_nodes_of_a_site_that_are_three_hops_apart_do_not_keep_demoting_each_other():
     async def story(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)

@@ -168,11 +168,11 @@ def set_refusal_errors(
             if one
         ]
         for index in range(span.first, span.stop):
-            if batch.status[index] != columns.FAILED or index in batch.errors:
-                continue
             partition = view.partition_of(batch.digest(index))
-            if is_of_clients and serving and serving.is_relayed[partition]:
-                batch.status[index] = columns.AGAIN
+            if is_of_clients and serving and serving.is_relayed[partition] and not bucket.is_exact:
+                # Also a write that has its quorum, because it must stay with the read that answers it.
+                end(batch, index, batch.errors.get(index))
+            if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
             refused += 1
             write = bool(batch.kinds[index] & columns.WRITES)
