@@ -89,6 +89,18 @@ class RespConfig(Component):
     )
     cluster_is_optional: bool = False
     """True if ``cluster`` is only the default. The node then starts even if that port is taken."""
+    sentinel: Address | None = setting(
+        None, "address", "Listen address of a separate Sentinel port, which serves no data. Default: none."
+    )
+    sentinel_password: bytes | None = setting(
+        None,
+        "secret",
+        "File with the password of the --resp-sentinel port. Without it, that port needs no password.",
+        low=8,
+        high=1024,
+        name="resp_sentinel_password_file",
+        repr=False,
+    )
     sentinel_names: str = setting(
         "mymaster",
         "text",
@@ -819,12 +831,15 @@ class NodeConfig(Component):
                 )
         if (told := self.resp.cluster_advertise) is not None and self.resp.cluster is None:
             raise InvalidRequest(f"resp_cluster_advertise {told} leads to no port: give --resp-cluster")
+        if self.resp.sentinel_password is not None and self.resp.sentinel is None:
+            raise InvalidRequest("resp_sentinel_password_file protects no port: give --resp-sentinel")
 
     @property
     def listeners(self) -> dict[str, Address]:
-        """The addresses at which clients and other nodes reach data, by the names of their options."""
+        """The addresses for clients and other nodes, by the names of their options."""
         found = {"resp": self.resp.listen, "http": self.http.listen, "peer": self.peer}
-        return found if self.resp.cluster is None else found | {"resp_cluster": self.resp.cluster}
+        optional = {"resp_cluster": self.resp.cluster, "resp_sentinel": self.resp.sentinel}
+        return found | {name: address for name, address in optional.items() if address is not None}
 
     def ipv6_only(self, listener: Address) -> bool:
         """Whether ``[::]`` leaves the IPv4 port to another listener of this node."""
@@ -893,7 +908,7 @@ def build(values: Mapping[str, Any], available: Parts = INSTALLED) -> NodeConfig
         if option is None:
             raise InvalidRequest(f"there is no option {name!r}")
         parts[option.component][option.field] = value
-    ports = [getattr(given.get(name), "port", 0) for name in ("http", "peer", "probe")]
+    ports = [getattr(given.get(name), "port", 0) for name in ("http", "peer", "probe", "resp_sentinel")]
     # A node with an address of its own may have neighbours on its machine, and one of them may need the port.
     if not given.keys() & {"resp", "resp_cluster"} and RESP_CLUSTER_DEFAULT.port not in ports:
         parts["resp"] |= {"cluster": RESP_CLUSTER_DEFAULT, "cluster_is_optional": True}

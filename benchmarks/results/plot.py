@@ -81,6 +81,31 @@ def draw_latencies(
     return page(MARGIN + max(2, len(panels)) * PANEL_WIDTH, bottom + 2 * MARGIN, list(dict.fromkeys(shapes)))
 
 
+def draw_goodput(curves: Mapping[str, Mapping[float, float]]) -> str:
+    """A line for each server: its answers in time by its offered load, both in units of its capacity."""
+    left, bottom, width, height = MARGIN + 44, 250, 90, 150
+    shapes = [
+        label(
+            MARGIN, MARGIN + 8, "Requests answered in time, against the offered load. 100% is the capacity."
+        )
+    ]
+    for share in (0, 0.5, 1):
+        shapes.append(label(MARGIN, bottom - share * height + 4, f"{share:.0%}"))
+        shapes.append(f'<path d="M{left} {bottom - share * height:.0f}h{5 * width}" stroke="#eef0f2"/>')
+    shapes += [label(left + factor * width - 16, bottom + 18, f"{factor:.0%}") for factor in range(1, 6)]
+    for row, (name, shares) in enumerate(curves.items()):
+        places = [
+            (left + factor * width, bottom - share * height) for factor, share in {0: 0, **shares}.items()
+        ]
+        points, colour = (
+            " ".join(f"{x:.0f},{y:.0f}" for x, y in places),
+            OTHER_COLOUR if row else SADIK_COLOUR,
+        )
+        shapes.append(f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="3"/>')
+        shapes.append(label(places[-1][0] + 8, places[-1][1], name, bold=True))
+    return page(left + 5 * width + NAME_WIDTH + MARGIN, bottom + 2 * MARGIN, shapes)
+
+
 def page(width: int, height: int, shapes: Sequence[str]) -> str:
     start = (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.compare import commands, exact, import_export, lone_requests
+from benchmarks.compare import commands, exact, import_export, lone_requests, overload
 from benchmarks.compare.command_examples import COMMON, COUNT_SCRIPT, WINDOW_SCRIPT, Example
 from benchmarks.compare.servers import KEYS, REDIS_PORT, SADIK_PORT, Loads, fill, redis, resident_bytes, sadik
 from benchmarks.results import machine, plot
@@ -22,6 +22,8 @@ from benchmarks.results.page import Section, table
 LOADS = {"SET": ("set", 1), "GET": ("get", 1), "SET × 16": ("set", 16), "GET × 16": ("get", 16)}
 """The mode of the load generator, and the requests in flight on each connection."""
 CLUSTERS = {"one node": 1, "three nodes": 3}
+OFFERED = (0.5, 1, 2, 5)
+"""Loads as multiples of a server's capacity."""
 VARIANTS = {
     " NX PX ": "`SET ... NX PX`",
     "VALUE EX ": "`SET ... EX`",
@@ -252,6 +254,19 @@ def hot_paths(effort: Effort) -> Section:
     return Section(table(["work", "calls", "Sadik", "plain Python", "library", "its name"], rows))
 
 
+def overloads(effort: Effort) -> Section:
+    curves, rows = {}, []
+    for name, program in [("Sadik", ""), list(machine.other_servers().items())[-1]]:
+        with overload.servers("scripts", program) as (ports, requests):
+            bursts = {one: overload.burst(ports, requests, one, 0, 8 * effort.seconds) for one in OFFERED}
+        curves[name] = {factor: one.share for factor, one in bursts.items()}
+        cells = [f"{one.share:.0%}; {one.recovery_s:g} s" for one in bursts.values()]
+        rows.append([name, f"{rounded(bursts[1].capacity):,.0f}", *cells])
+    head = ["answered in time; recovery", "capacity per second", *(f"{factor:g} ×" for factor in OFFERED)]
+    text = f"![Answered against offered load, as in the table below](overload.svg)\n\n{table(head, rows)}"
+    return Section(text, {"overload.svg": plot.draw_goodput(curves)})
+
+
 def import_and_export(effort: Effort) -> Section:
     keys = 10 * effort.keys
     rows = [row[:3] for row in import_export.measure_steps(keys)]
@@ -263,6 +278,7 @@ SECTIONS = {
     "commands": common_commands,
     "one-by-one": one_by_one,
     "strongly-consistent-buckets": exact_buckets,
+    "overload": overloads,
     "tls": tls,
     "the-four-hot-paths": hot_paths,
     "import-and-export": import_and_export,

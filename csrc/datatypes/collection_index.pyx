@@ -75,6 +75,10 @@ cpdef bytes score_text(double score):
     return text_of_score(score)
 
 
+cdef enum:
+    BULK_ELEMENTS = 2048
+
+
 cdef int compare_on_disk(
     void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought
 ) noexcept with gil:
@@ -227,13 +231,22 @@ cdef class CollectionIndex:
         return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:one.value_length]
 
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
-        """Refuse a read of too many bytes, before it takes their memory."""
+        """Refuse a read of too many bytes, before it takes their memory. Announce one of many elements."""
         cdef Py_ssize_t i, size = 0
+        cdef uint64_t low
         for i in range(count if self.disk_bytes > self.read_bytes_max else 0):
             # The flags on disk have the numbers of their parts.
             if elements[i].flags & part:
                 size += elements[i].value_length or elements[i].name_length
                 self.check_size(size)
+        if count > BULK_ELEMENTS and self.disk_bytes and hasattr(self.read, "expect"):
+            lows = []
+            for i in range(count):
+                if elements[i].flags & part:
+                    low = swap_bytes64(elements[i].low)
+                    lows.append((<const char*>&low)[:8])
+            if len(lows) > BULK_ELEMENTS:
+                self.read.expect(lows)
         return 0
 
     cdef int check_size(self, Py_ssize_t size) except -1:

@@ -10,7 +10,7 @@ from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcpy, memset
-from posix.mman cimport POSIX_MADV_WILLNEED, posix_madvise
+from posix.mman cimport POSIX_MADV_WILLNEED, mincore, posix_madvise
 
 from buffers cimport acquire
 from tuples cimport named_tuple
@@ -27,12 +27,14 @@ from record cimport (
     index_entry, record_bytes, record_flags, record_header, record_name_length, record_salt, record_salt_set,
 )
 
+from mmap import PAGESIZE
 from typing import NamedTuple
 
 from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import ReadBatch
 
 cdef object READ_BATCH = ReadBatch
+cdef size_t PAGE_MASK = ~<size_t>(PAGESIZE - 1)
 
 crc32c_prepare()
 
@@ -45,6 +47,8 @@ cdef enum:
     SPACES_MAX = 65535
     WINDOW = 32
     PREFETCHED_BYTES_MAX = 384
+    # A record of this size is requested from the disk at once, and not page by page.
+    LARGE_BYTES = 16384
     SKIPS_PER_LOOK = 128
     # A block of 128 KiB is read ahead if so many records of one call are in it.
     BLOCK_BITS = 17
@@ -1146,10 +1150,10 @@ cdef class Keydir:
         cdef Py_ssize_t first, i, planned = 0, looked = 0, skipped = 0
         cdef int64_t names = 0, values = 0
         cdef uint64_t reached[2]
-        cdef bint more = True
+        cdef bint more = True, has_waited = False
         heads.plans = self.plans
         heads.digests = <const uint8_t*>PyByteArray_AS_STRING(digests)
-        while more and looked < count and names + values < bytes_max:
+        while more and not has_waited and looked < count and names + values < bytes_max:
             first = planned
             while looked < count and planned < first + WINDOW:
                 slot = self.next_slot(walk)
@@ -1169,6 +1173,12 @@ cdef class Keydir:
                 self.plans[planned].slot = slot
                 self.aim_plan(&self.plans[planned])
                 planned += 1
+            if planned - first == WINDOW and self.plans[first].status == STORED and is_cold(self.plans[first].record):
+                # The disk reads the window in parallel. The page ends here, which bounds its time.
+                has_waited = True
+                for i in range(first, planned):
+                    if self.plans[i].status == STORED:
+                        request_record(self.plans[i].record, self.plans[i].slot)
             heads.first = first
             heads.stop = planned
             while guard_run(read_headers, &heads) != 0:
@@ -1271,10 +1281,28 @@ cdef bytes digest_of(const Slot* slot):
     return (<uint8_t*>halves)[:16]
 
 
+cdef inline bint is_cold(const uint8_t* record) noexcept nogil:
+    """True if the page cache lacks an address of a map."""
+    cdef unsigned char resident = 1
+    mincore(<void*>(<size_t>record & PAGE_MASK), 1, &resident)
+    return not resident & 1
+
+
+cdef void request_record(const uint8_t* record, const Slot* slot) noexcept nogil:
+    """Start reading a record from the disk. The system cuts a request to its read-ahead size."""
+    cdef size_t first = <size_t>record & PAGE_MASK, stop = <size_t>record + slot_bytes(slot)
+    while first < stop:
+        posix_madvise(<void*>first, min(stop - first, <size_t>1 << BLOCK_BITS), POSIX_MADV_WILLNEED)
+        first += 1 << BLOCK_BITS
+
+
 cdef inline void prefetch_record(const uint8_t* record, const Slot* slot) noexcept nogil:
     """Prefetch the header and the first bytes of a record, so that their cache misses overlap."""
     cdef size_t line = <size_t>record & ~<size_t>63
     cdef size_t stop = <size_t>record + min(slot_bytes(slot), <int64_t>PREFETCHED_BYTES_MAX)
+    # The first page may be cached for the sake of the previous record.
+    if slot_bytes(slot) >= LARGE_BYTES and is_cold(record + slot_bytes(slot) // 2):
+        request_record(record, slot)
     while line < stop:
         prefetch(<const void*>line)
         line += 64

@@ -107,8 +107,10 @@ class FullNode(Node):
             self.batches, self.store, local.cache, self.hints, self.peers
         )
         self.watches = Watches(self.batches, self.routing, self.store, self.peers, local)
+        preloader = Preloader(self.store, local.cache, self.collection_reader)
         self.add_features(local, self.collection_reader, self.watches)
-        self.add_workers(Preloader(self.store, local.cache, self.collection_reader))
+        self.takeover.is_warm = preloader.is_warm
+        self.add_workers(preloader)
 
     def _add_transactions(self) -> None:
         self.forwarder = CommandForwarder(self.batches, self.peers)

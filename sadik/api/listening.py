@@ -24,6 +24,8 @@ KEEPALIVE_S: Final = 300
 
 _ACCEPTS_PER_TURN: Final = 128
 """The most connections that are accepted in one turn. They take about ten milliseconds."""
+_ACCEPTS_WHILE_SHEDDING: Final = 4
+"""Clients that time out reconnect. Accepting them all would leave no time for the established ones."""
 _BACKLOG: Final = 1024
 
 Factory = Callable[[], asyncio.BaseProtocol]
@@ -49,6 +51,7 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._opening: set[asyncio.Task[None]] = set()
         self.address = Address("", 0)
+        self.is_shedding: Callable[[], bool] = lambda: False
 
     async def open(self, address: Address) -> None:
         server = await open_port(self._accept_waiting, address, backlog=_BACKLOG, ipv6_only=self._ipv6_only)
@@ -92,7 +95,7 @@ class Listener:
     def _accept_waiting(self) -> asyncio.BaseProtocol:
         """Accept all waiting connections, and return a protocol for the one that the loop has accepted."""
         for listener in self._sockets:
-            for _ in range(_ACCEPTS_PER_TURN):
+            for _ in range(_ACCEPTS_WHILE_SHEDDING if self.is_shedding() else _ACCEPTS_PER_TURN):
                 try:
                     accepted, _address = listener.accept()
                 except OSError:

@@ -61,6 +61,7 @@ _PER_NODE_OPTIONS: Final = (
     "peer",
     "resp_cluster",
     "resp_cluster_advertise",
+    "resp_sentinel",
     "resp_sentinel_advertise",
 )
 """Options that the demo gives each node itself."""

@@ -1,8 +1,10 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from sadik.commands.admission cimport Admission
 from sadik.commands.call cimport Call
 from sadik.commands.command cimport Command
+from sadik.commands.entrance cimport Entrance
 from sadik.commands.forwarding cimport Forwarding
 from sadik.commands.job cimport Job, Pipeline, ReplyBudget
 from sadik.commands.loop cimport TransactionLoop
@@ -14,6 +16,7 @@ from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.metrics.children cimport CounterChild
 
 cdef Py_ssize_t _JOBS_MAX
+cdef int64_t _STALL_NS
 
 
 @cython.final
@@ -27,6 +30,7 @@ cdef class Executor:
     cdef list _queue
     cdef bint _is_due
     cdef dict _holders
+    cdef Entrance _entrance
     cdef set _tasks
     cdef object _services
     cdef public Forwarding forwarding
@@ -47,12 +51,15 @@ cdef class Executor:
     cdef dict _stage(self, Router router, Pipeline pipeline)
     @cython.locals(job=Job, writes=bint, is_blind=bint, loop=TransactionLoop)
     cdef TransactionLoop _loop_of(self, Pipeline pipeline, list jobs, dict loops)
+    @cython.locals(now_ns=int64_t)
+    cdef bint _is_returned_late(self, Pipeline pipeline, Job job) except -1
+    @cython.locals(job=Job)
     cdef _finish(self, Pipeline pipeline)
     @cython.locals(job=Job, count=Py_ssize_t, good=Py_ssize_t, command=Command, last=Command)
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
     @cython.locals(figures=CommandFigures)
     cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
-    @cython.locals(budget=ReplyBudget)
+    @cython.locals(budget=ReplyBudget, begun_ns=int64_t)
     cdef _run_within_budget(self, Pipeline pipeline, Job job)
 
 

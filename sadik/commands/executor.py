@@ -2,7 +2,7 @@
 
 The commands of one client are a ``Pipeline``. The router cuts it into stages. All stages that begin in one
 turn of the event loop share their transactions (``loop.py``) and their messages (``forwarding.py``). A
-command that a stage leaves without a reply is in the next stage.
+command that a stage leaves without a reply is in the next stage. The first stage must pass ``entrance.py``.
 
 A command without keys runs when it is admitted. A command that waits, or that consists of other commands, has
 a task.
@@ -21,12 +21,13 @@ from sadik.commands import transactions, watching
 from sadik.commands.admission import Admission
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.entrance import Entrance
 from sadik.commands.error_replies import refusal, reply_of
 from sadik.commands.events import run_composed
 from sadik.commands.first_try import try_first
 from sadik.commands.forwarding import Forwarding
 from sadik.commands.job import JOBS_MAX, Job, Pipeline, ReplyBudget, Run
-from sadik.commands.loop import TransactionLoop
+from sadik.commands.loop import TIMED_OUT, TransactionLoop, may_return
 from sadik.commands.parts import is_long, run_in_parts
 from sadik.commands.publishing import CommitOrder
 from sadik.commands.reply_room import output_limit
@@ -38,12 +39,15 @@ from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
 from sadik.env.entropy import random_uint64
-from sadik.errors import LimitReached
+from sadik.errors import LimitReached, Unavailable
 from sadik.features.transactions.interface import COORDINATOR
 from sadik.ids import NodeId
+from sadik.node.coordinator.waking import STALL_NS
+from sadik.node.load import describe_key
 from sadik.node.quorums.options import DEFAULT
 
 _JOBS_MAX: Final = JOBS_MAX
+_STALL_NS: Final = STALL_NS
 # Knuth's linear congruential generator of 64 bits.
 _MULTIPLIER: Final = 6364136223846793005
 _INCREMENT: Final = 1442695040888963407
@@ -76,6 +80,7 @@ class Executor:
         # Asking for the loop costs a system call.
         self._loop = asyncio.get_running_loop()
         self._queue: list[Pipeline] = []
+        self._entrance = Entrance(server, config, self.submit)
         self._is_due = False
         self._holders: dict[bytes, TransactionLoop] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -156,7 +161,9 @@ class Executor:
         budget = pipeline.budget
         if budget.left <= 0 and budget.on_spent is None:
             return self._not_run()
+        begun_ns = monotonic_ns(self._clock)
         reply = self._run_keyless(pipeline, pipeline.session, job)
+        job.took_ns = monotonic_ns(self._clock) - begun_ns
         budget.left -= size_of(reply)
         if budget.left <= 0:
             pipeline.is_closed = True
@@ -201,7 +208,7 @@ class Executor:
         waking, on_spent = self._services.waking, pipeline.budget.on_spent
         if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
             return False
-        if pipeline.owner.is_repeated:
+        if pipeline.returns:
             # The commands may stall this node themselves, and would go back and forth for ever.
             return False
         jobs = [job for job in pipeline.jobs if job.reply is NOT_RUN]
@@ -276,22 +283,49 @@ class Executor:
             if pipeline.budget.left <= 0 and job.earlier is None and job.wait is None:
                 if pipeline.budget.on_spent is not None:
                     pipeline.is_held = True
+                    self._entrance.leave(pipeline)
                     pipeline.budget.on_spent(pipeline)
                     return {}
                 job.finish(self._not_run())
             elif pipeline.session.has_ended and self._is_abandoned(pipeline, job):
                 job.finish(Failure("ERR the client has closed its connection; nothing was done"))
             elif job.wait is not None or job.is_awaited:
+                if job.wait is not None or job.command.blocks or not job.keys:
+                    self._entrance.leave(pipeline)
+                elif not self._entrance.passes(pipeline, job):
+                    return {}
+                pipeline.has_waited = False
                 self.spawn(self._run_task(pipeline, job))
                 return {}
+            elif pipeline.has_waited and job.earlier is None:
+                if self._is_returned_late(pipeline, job):
+                    return {}
             else:
                 try:
-                    if stage := router.next_stage(pipeline):
-                        return stage
+                    stage = router.next_stage(pipeline)
+                    if stage:
+                        return stage if self._entrance.passes(pipeline, job) else {}
                 except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
                     job.finish(reply_of(job.command.name, failure))
         self._finish(pipeline)
         return {}
+
+    def _is_returned_late(self, pipeline: Pipeline, job: Job) -> bool:
+        """Refuse a command that has waited past its deadline, or return it after a long wait."""
+        now_ns, on_spent = monotonic_ns(self._clock), pipeline.budget.on_spent
+        pipeline.has_waited = 0 < pipeline.deadline_ns <= now_ns
+        if pipeline.has_waited:
+            self._services.load.note_shed()
+            job.finish(refusal(Unavailable(TIMED_OUT)))
+        elif (
+            on_spent
+            and 2 * (now_ns - pipeline.begun_ns) > 5 * self._services.load.target_ns
+            and may_return(pipeline)
+            and not any(map(_has_begun, [one for one in pipeline.jobs if one.reply is NOT_RUN]))
+        ):
+            on_spent(pipeline)
+            return True
+        return False
 
     def _loop_of(
         self, pipeline: Pipeline, jobs: list[Job], loops: dict[tuple[object, ...], TransactionLoop]
@@ -311,12 +345,30 @@ class Executor:
         return loop
 
     def _finish(self, pipeline: Pipeline) -> None:
+        self._entrance.leave(pipeline)
+        for job in pipeline.jobs:
+            if job.took_ns > _STALL_NS or self._slow_log.takes(job.took_ns // 1000):
+                self._log_slow(pipeline, job)
         if not (pipeline.is_part or pipeline.session.from_node):
             pipeline.ended_ns = monotonic_ns(self._clock)
             self._count(pipeline, pipeline.jobs, (pipeline.ended_ns - pipeline.begun_ns) // 1000)
         if self.taps:
             self._tap(pipeline)
         pipeline.done(pipeline)
+
+    def _log_slow(self, pipeline: Pipeline, job: Job) -> None:
+        """Log a command where it has run. With the threshold 0, a node logs its own clients' commands."""
+        if job.command is None:
+            return
+        is_inner, took_us = pipeline.is_part or pipeline.session.from_node, job.took_ns // 1000
+        if self._slow_log.takes(took_us) and (self._slow_log.slower_than_us or not is_inner):
+            words = job.first_arguments or job.arguments
+            self._slow_log.add(pipeline.session, words, took_us, wall_ms(self._clock))
+        if job.took_ns > _STALL_NS and job.keys:
+            place = describe_key(pipeline.bucket, job.keys[0])
+            self._services.load.note(
+                "large_command", f"{took_us // 1000} ms by {job.command.name.upper()} on {place}"
+            )
 
     def _tap(self, pipeline: Pipeline) -> None:
         if not (pipeline.is_part or pipeline.session.from_node):
@@ -341,8 +393,6 @@ class Executor:
                 good += 1
             if job.inner is not None:
                 self._count(pipeline, job.inner, took_us)
-            if not command.blocks and self._slow_log.takes(took_us, pipeline.begun_ns):
-                self._slow_log.add(pipeline.session, job.arguments, took_us, wall_ms(self._clock))
         self._count_runs(last, count, took_us)
         self._ok_replies.value += good
 
@@ -410,22 +460,28 @@ class Executor:
                     job.command.awaited or run_in_parts,
                     self._services.events.of_commands,
                 )
+                begun_ns = monotonic_ns(self._clock)
                 job.finish(await (run_composed(call, handler) if has_events else handler(call)))
+                if not (job.keys or job.command.blocks):
+                    # KEYS and its like have no run that could be timed.
+                    job.took_ns = monotonic_ns(self._clock) - begun_ns
                 pipeline.budget.left -= size_of(job.reply)
                 pipeline.deadline_ns = 0
         except Exception as failure:  # noqa: BLE001  A bug must not leave its client without an answer.
             job.finish(reply_of(job.command.name, failure))
         self.submit(pipeline)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a task that ends with the server."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def stop(self) -> None:
         """Cancel all tasks, because their clients are gone."""
         self.forwarding.stop()
+        self._entrance.stop()
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

@@ -50,10 +50,10 @@ from sadik.env.awaiting import result_of, settle
 from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
-from sadik.features.transactions.calls import CallService, CallsOfClient, WriteRequest
+from sadik.features.transactions.calls import RETURNS_MAX, CallService, CallsOfClient, WriteRequest
 from sadik.features.transactions.interface import REPLICA, THIS_NODE
 from sadik.ids import NodeId
-from sadik.node.coordinator.batches import TICK_MS
+from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 _NODE_COMMANDS: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, *dumps.ROWS)}
@@ -80,7 +80,7 @@ class PipelineRunner(Protocol):
 
     def resume(self, pipeline: Pipeline) -> None: ...
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...
+    def spawn(self, work: Coroutine[Any, Any, None]) -> object: ...
 
 
 class ForwardedCommands:
@@ -150,8 +150,8 @@ class Forwarding:
             # A message is answered as a whole, so a command with a time limit of its own travels alone.
             if not is_shared or (job.options is not DEFAULT and job.options.timeout_ms is not None):
                 kind: object = number
-            elif _is_lengthy(run[1]):
-                kind = _LENGTHY_MS, job.options.r, job.options.w
+            elif run[0].returns or _is_lengthy(run[1]):
+                kind = run[0].returns, _is_lengthy(run[1]), job.options.r, job.options.w
             else:
                 kind = None if job.options is DEFAULT else (job.options.r, job.options.w)
             messages.setdefault(kind, []).append(run)
@@ -183,7 +183,8 @@ class Forwarding:
             self._on_replies, node, runs, monotonic_ns(self._services.clock) + timeout_ms * 500_000
         )
         try:
-            self._request(node, self._clients_of(runs), timeout_ms, self._fingerprints_of(node, runs), done)
+            clients = self._clients_of(runs, timeout_ms)
+            self._request(node, clients, timeout_ms, self._fingerprints_of(node, runs), done)
         except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
             done(failure)
 
@@ -205,9 +206,9 @@ class Forwarding:
             isinstance(outcome, SadikError),
         )
 
-    def _clients_of(self, runs: list[Run]) -> list[CallsOfClient]:
+    def _clients_of(self, runs: list[Run], timeout_ms: int) -> list[CallsOfClient]:
         scripts: set[bytes] = set()
-        clients = []
+        clients, is_lengthy = [], _is_lengthy(runs[0][1])
         for pipeline, jobs in runs:
             session, commands = pipeline.session, []
             for job in jobs:
@@ -216,6 +217,9 @@ class Forwarding:
             if quorums is not None and job.options.r is None:
                 # The router may have dropped the connection's R.
                 quorums = replace(quorums, r=None)
+            left_ms = timeout_ms
+            if pipeline.deadline_ns:
+                left_ms = max(1, (pipeline.deadline_ns - monotonic_ns(self._services.clock)) // 1_000_000)
             clients.append(
                 CallsOfClient(
                     pipeline.bucket,
@@ -225,7 +229,8 @@ class Forwarding:
                     pipeline.is_part,
                     session.origin,
                     session.is_monitored,
-                    job.node in pipeline.refusers,
+                    pipeline.returns,
+                    0 if is_lengthy else min(left_ms, TIMEOUT_MS_MAX),
                 )
             )
         return clients
@@ -259,8 +264,7 @@ class Forwarding:
                 if type(reply := answers[at]) is WithCalls:
                     answers[at], job.calls = reply.value
             job = jobs[0]
-            if answers[0] is NOT_RUN and node not in pipeline.refusers:
-                pipeline.refusers += (node,)
+            pipeline.returns = min(pipeline.returns + 1, RETURNS_MAX) if answers[0] is NOT_RUN else 0
             may_repeat = is_in_time and (type(answers[0]) is Failure or (len(jobs) > 1 and not job.writes))
             if not (may_repeat and self._should_retry(node, pipeline, jobs, answers, is_lost)):
                 pipeline.deadline_ns = 0
@@ -440,7 +444,9 @@ class Forwarding:
                 sessions[place] = Session.of_node(*place)
             pipeline = Pipeline(sessions[place], budget, count, now_ns)
             pipeline.is_sent, pipeline.is_part, pipeline.sent = True, client.is_part, sent
-            pipeline.owner = client
+            pipeline.owner, pipeline.returns = client, client.returns
+            if client.left_ms:
+                pipeline.deadline_ns = now_ns + client.left_ms * 1_000_000
             pipelines.append(pipeline)
             for words in client.commands:
                 self._add(pipeline, words)

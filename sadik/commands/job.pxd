@@ -13,6 +13,7 @@ cdef class Job:
     cdef public list keys, written, earlier, inner, later
     cdef public dict watched, answers, loaded
     cdef public int need
+    cdef public int64_t took_ns
     cdef public bint writes, is_blind, is_awaited, is_interrupted, has_tried
     cdef public Py_ssize_t log_first, log_stop, used_first, used_stop
 
@@ -28,11 +29,12 @@ cdef class ReplyBudget:
 @cython.final
 cdef class Pipeline:
     cdef public Session session
-    cdef public object bucket, done, send, owner, sent, refusers
+    cdef public object bucket, done, send, owner, sent, refusers, queue
     cdef public int64_t begun_ns, ended_ns, deadline_ns
     cdef public ReplyBudget budget
     cdef public list jobs
-    cdef public Py_ssize_t at, shown, open
+    cdef public Py_ssize_t at, shown, open, returns
+    cdef public bint is_admitted, has_waited
     cdef public bint may_wait, is_sent, is_part, is_ordered, is_held, is_closed, is_pending, has_watches
 
     @cython.locals(job=Job)

@@ -50,6 +50,7 @@ class Job:
             that each run asks for the same data.
         result, log_first, log_stop, used_first, used_stop: The outcome of the latest run, and its places in
             the transaction's ``log`` and ``used``.
+        took_ns: The duration of its longest run on this node.
         is_interrupted: The result is an exception that has ended the run.
         later: Commands that follow the commit: messages, and deletes of keys that other nodes hold.
         events: Its ``JobEvents``; None while keyspace notifications are off.
@@ -76,7 +77,7 @@ class Job:
         self.then: Callable[[Job, Reply], Reply] | None = None
         self.answers: dict[Hashable, Any] | None = None
         self.loaded: dict[bytes, kernel.CollectionIndex] | None = None
-        self.begun_ms = self.seed = 0
+        self.begun_ms = self.seed = self.took_ns = 0
         self.result: Any = None
         self.log_first = self.log_stop = self.used_first = self.used_stop = 0
         self.later: list[list[bytes]] | None = None
@@ -131,6 +132,10 @@ class Pipeline:
         owner: Any object that the maker of the pipeline wants to attach.
         sent: The fingerprints that have come with forwarded commands.
         refusers: The nodes that have refused writes for reasons of their own.
+        returns: How often the coordinator has returned the next command without running it.
+        queue: The ``RequestQueue`` whose window has the commands.
+        is_admitted: The commands have passed admission control.
+        has_waited: The next command has waited for other commands, or for the disk.
         done: Called once all commands have their replies.
         begun_ns: Monotonic time at which the commands came.
         ended_ns: Monotonic time at which the last command of a client got its reply; 0 before that.
@@ -162,7 +167,9 @@ class Pipeline:
         self.owner: Any = None
         self.sent: SentFingerprints | None = None
         self.refusers: tuple[NodeId, ...] = ()
-        self.ended_ns = self.deadline_ns = self.at = self.shown = self.open = 0
+        self.ended_ns = self.deadline_ns = self.at = self.shown = self.open = self.returns = 0
+        self.queue: Any = None
+        self.is_admitted = self.has_waited = False
         self.send: Callable[[bytes], Awaitable[None]] | None = None
         self.may_wait = self.is_sent = self.is_part = self.is_ordered = False
         self.has_watches = self.is_held = self.is_closed = self.is_pending = False

@@ -18,6 +18,7 @@ from sadik.node.data.memory cimport MemoryLimit
 
 cdef Py_ssize_t _CHANGES_MAX, _AHEAD_KEYS, _AHEAD_KEYS_OF_COMMAND
 cdef int _COORDINATOR
+cdef int64_t _RUN_NS
 
 
 @cython.final
@@ -32,8 +33,8 @@ cdef class TransactionLoop:
     cdef RemoteCopies _copies
     cdef Transaction _transaction
     cdef list _ran, _ran_in, _held
-    cdef list _waiting_loops
-    cdef TransactionLoop _next
+    cdef list _backlog
+    cdef Job _job
     cdef Py_ssize_t _ran_max
     cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
     cdef object _services
@@ -52,10 +53,10 @@ cdef class TransactionLoop:
     cdef _commit(self)
     @cython.locals(transaction=Transaction)
     cdef bint _commit_or_note_refusal(self) except -1
-    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, end_ns=int64_t, ahead=Py_ssize_t)
+    @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, begun_ns=int64_t, before_ns=int64_t, now_ns=int64_t, ahead=Py_ssize_t)
     cdef _run_jobs(self, Transaction transaction)
-    @cython.locals(rest=TransactionLoop)
-    cdef _split_off_runs(self, Py_ssize_t count)
+    @cython.locals(holder=TransactionLoop)
+    cdef TransactionLoop _holder_of(self, Py_ssize_t mark)
     @cython.locals(holder=TransactionLoop)
     cdef bint _wait_for_holder(self) except -1
     @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint, instruments=RespInstruments, at=Py_ssize_t)
@@ -63,7 +64,7 @@ cdef class TransactionLoop:
     @cython.locals(mark=Py_ssize_t, memory=MemoryLimit)
     cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
     cdef _answer(self, Pipeline pipeline, Job job, result)
-    @cython.locals(other=TransactionLoop)
+    @cython.locals(pipeline=Pipeline)
     cdef _release(self)
     cdef _leave_order(self)
     cdef _end(self)

@@ -7,7 +7,8 @@
 4. **Tell** the replicas, and answer once enough of them have the writes.
 
 A script's keys may depend on its data, such as the id of a job. So commands that must ask a second time
-*hold* the keys that they write. Later commands that write these keys wait, and then run together.
+*hold* the keys that they write. Later commands that write these keys wait, and then run together. So do
+the commands that a run has no time for.
 
 This module is compiled (``loop.pxd``).
 """
@@ -15,9 +16,10 @@ This module is compiled (``loop.pxd``).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from sadik.commands.call import run_command
 from sadik.commands.command import Interruption, NeedsAnswer, NeedsNode, NeedsTask, Partial
@@ -32,21 +34,30 @@ from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.env.clock import monotonic_ns
 from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
 from sadik.features.collections.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
+from sadik.features.transactions.calls import RETURNS_MAX, CallsOfClient
 from sadik.features.transactions.interface import COORDINATOR, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
 from sadik.node.coordinator.batches import TICK_MS
+from sadik.node.load import LoadMonitor, describe_key
 from sadik.node.quorums.options import RequestOptions
 
 _CHANGES_MAX: Final = 2048
 """The most changes in one run. It then takes no further command, so other clients get a turn."""
 _RUN_NS: Final = 10_000_000
-"""The most time for scripts in one run. It then takes no further command."""
+"""A run ends after this time if its last command is a script or a transaction, and else after twice that."""
+_LOAD_TARGETS: Final = 3
+"""A forwarded command holds up its message for this many target latencies while it waits for the disk."""
+_SAMPLED_RUNS: Final = 64
 _AHEAD_KEYS: Final = 64
 """About this many keys are read together. Their data then stays in the processor's cache."""
 _AHEAD_KEYS_OF_COMMAND: Final = 4
 """A script may name many keys, and use few."""
 _COORDINATOR: Final = COORDINATOR
-_TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
+TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
+
+
+class _NeedsDisk(NeedsAnswer):
+    """An interruption: the page cache may lack many elements that the command reads."""
 
 
 class TransactionLoop:
@@ -87,8 +98,9 @@ class TransactionLoop:
         self._ran_in: list[Pipeline] = []
         self._ran_max = 0
         self._held: list[bytes] = []
-        self._waiting_loops: list[TransactionLoop] = []
-        self._next: TransactionLoop | None = None
+        # The commands that wait for this loop's commit, the oldest first.
+        self._backlog: list[Run] = []
+        self._job: Job = None  # type: ignore[assignment]
         self._deadline_ns = 0
         self._is_renewed = self._is_ended = self._has_authors = self._has_messages = False
         self._is_update = self._has_polled = False
@@ -163,22 +175,33 @@ class TransactionLoop:
         bucket = self._store.bucket(self._bucket)
         transaction = self._transaction = self._replication.begin(bucket, self._options, self._copies)
         self._ran, self._ran_in = [], []
+        transaction.index.on_bulk_read = self._prefetch
         try:
             self._run_jobs(transaction)
         finally:
+            transaction.index.on_bulk_read = None
             transaction.close()
 
+    def _prefetch(self, token: bytes, lows: list[bytes]) -> None:
+        """Interrupt a command before it first reads many elements of a collection from disk."""
+        if self._job.answers is None or (_NeedsDisk, token) not in self._job.answers:
+            fetch = partial(self._services.collection_reader.prefetch, token, lows)
+            raise _NeedsDisk((_NeedsDisk, token), fetch)
+
     def _run_jobs(self, transaction: Transaction) -> None:
-        bytes_max, replies_max, size, end_ns = self._server.limits.batch_bytes_max, REPLIES_BYTES, 0, 0
-        ahead = 0
+        bytes_max, replies_max, size, ahead = self._server.limits.batch_bytes_max, REPLIES_BYTES, 0, 0
+        begun_ns = now_ns = monotonic_ns(self._store.clock)
         for number, (pipeline, jobs) in enumerate(self.runs):
             if number == ahead and (len(jobs) > 1 or len(self.runs) > 1):
                 ahead = self._read_ahead(transaction, number)
             for job in jobs:
                 is_long = job.command.is_script or job.inner is not None
-                if is_long and not end_ns:
-                    end_ns = monotonic_ns(self._store.clock) + _RUN_NS
                 self._step(transaction, pipeline, job)
+                before_ns, now_ns = now_ns, monotonic_ns(self._store.clock)
+                job.took_ns = max(job.took_ns, now_ns - before_ns)
+                if is_long and self._holder_of(job.log_first) is not None:
+                    # All commands will wait, so the others would run in vain.
+                    return
                 self._ran.append(job)
                 self._ran_in.append(pipeline)
                 size += 0 if job.is_interrupted else size_of(job.result)
@@ -188,11 +211,12 @@ class TransactionLoop:
                 if (
                     is_full
                     or len(self._ran) == self._ran_max
-                    or (is_long and monotonic_ns(self._store.clock) > end_ns)
+                    or now_ns - begun_ns > (_RUN_NS if is_long else 2 * _RUN_NS)
                 ):
                     # A later run takes no more commands, because these would need another question.
                     self._ran_max = len(self._ran)
-                    self._split_off_runs(number + 1)
+                    self._backlog[:0] = self.runs[number + 1 :]
+                    del self.runs[number + 1 :]
                     return
                 if (type(job.result) is Partial or job.is_interrupted) or (
                     job.later is not None and _deletes_later(job)
@@ -211,17 +235,10 @@ class TransactionLoop:
             transaction.read_ahead(keys)
         return number
 
-    def _split_off_runs(self, count: int) -> None:
-        """Hand all runs after the first ``count`` to another loop, which starts after this one's commit."""
-        if count < len(self.runs):
-            rest = TransactionLoop(self._server, self._bucket, self._options, self._holders, self._resume)
-            rest._replication, rest._state, rest._next = self._replication, self._state, self._next
-            self.runs, rest.runs, self._next = self.runs[:count], self.runs[count:], rest
-
     def _step(self, transaction: Transaction, pipeline: Pipeline, job: Job) -> None:
         """Run one command of a client. Its result is a reply, or the exception that has interrupted it."""
         mark = job.log_first = transaction.begin_step()
-        job.used_first = len(transaction.used)
+        job.used_first, self._job = len(transaction.used), job
         job.later, job.calls, job.is_interrupted = None, None, False
         transaction.loaded = job.loaded
         if job.events is not None:
@@ -256,21 +273,28 @@ class TransactionLoop:
 
     # Ask.
 
+    def _holder_of(self, mark: int) -> TransactionLoop | None:
+        """Another loop that holds a key which the run has written since a mark."""
+        if self._holders:
+            for record in self._transaction.keys_written(mark, len(self._transaction.log)):
+                holder = self._holders.get(record.digest, self)
+                if holder is not self:
+                    return holder
+        return None
+
     def _wait_for_holder(self) -> bool:
-        """If another loop holds a key that the run writes, end this loop when that one ends."""
-        if not self._holders:
+        """If another loop holds a key that the run writes, move all commands to its backlog."""
+        holder = self._holder_of(0)
+        if holder is None:
             return False
-        for record in self._transaction.keys_written(0, len(self._transaction.log)):
-            holder = self._holders.get(record.digest, self)
-            if holder is not self:
-                self._release()
-                holder._waiting_loops.append(self)
-                return True
-        return False
+        holder._backlog += self.runs + self._backlog
+        self.runs, self._backlog = [], []
+        self._end()
+        return True
 
     def _ask(self) -> None:
         transaction, copies = self._transaction, self._copies
-        if copies.asks:
+        if copies.asks or self._backlog:
             for record in transaction.keys_written(0, len(transaction.log)):
                 if record.digest not in self._holders:
                     self._holders[record.digest] = self
@@ -287,7 +311,7 @@ class TransactionLoop:
                 # The silent replicas of some keys have taken the time of the other keys.
                 self._is_renewed, self._deadline_ns = True, self._batches.deadline_ns(self._options)
             elif copies.late is None:
-                copies.late = Unavailable(_TIMED_OUT)
+                copies.late = Unavailable(TIMED_OUT)
         if copies.asks > 2:
             # Answers may come at once, and other clients must get a turn between the runs.
             asyncio.get_running_loop().call_soon(self._go_on, is_same)
@@ -301,10 +325,7 @@ class TransactionLoop:
             return False
         if not (transaction.log or transaction.has_loans):
             return True
-        for record in transaction.keys_written(0, len(transaction.log)) if self._holders else ():
-            if self._holders.get(record.digest, self) is not self:
-                return False
-        return self._is_routed() and transaction.is_valid()
+        return self._holder_of(0) is None and self._is_routed() and transaction.is_valid()
 
     # Commit and tell.
 
@@ -404,10 +425,14 @@ class TransactionLoop:
         if isinstance(cause, Misrouted):
             retry(pipeline, job, cause, monotonic_ns(self._store.clock))
         elif isinstance(cause, Unloaded):
-            job.wait = partial(_load, self._server, pipeline, job, cause)
+            job.wait = partial(
+                _wait_for_disk, self._server, pipeline, partial(_load, self._server, job, cause)
+            )
+        elif isinstance(cause, _NeedsDisk):
+            job.wait = partial(_wait_for_disk, self._server, pipeline, partial(_fetch, job, cause))
         elif isinstance(cause, NeedsAnswer):
             if monotonic_ns(self._store.clock) >= pipeline.deadline_ns > 0:
-                job.finish(refusal(CommandError(f"ERR {_TIMED_OUT}")))
+                job.finish(refusal(CommandError(f"ERR {TIMED_OUT}")))
             else:
                 job.wait = partial(_fetch, job, cause)
         elif isinstance(cause, NeedsNode):
@@ -419,15 +444,17 @@ class TransactionLoop:
     # The end.
 
     def _release(self) -> None:
-        """Give up the held keys. The loops that wait for them end, so their commands run together."""
+        """Give up the held keys. The backlog is routed again, so its commands run together."""
         for place in self._held:
             del self._holders[place]
-        if self._next is not None:
-            following, self._next = self._next, None
-            asyncio.get_running_loop().call_soon(following.start)
-        behind, self._held, self._waiting_loops = self._waiting_loops, [], []
-        for other in behind:
-            other._end()
+        if self._held:
+            self._held = []
+        if self._backlog:
+            backlog, self._backlog = self._backlog, []
+            _report_backlog(self._services.load, backlog)
+            for pipeline, _ in backlog:
+                pipeline.has_waited = True
+                self._resume(pipeline)
 
     def _end(self) -> None:
         self._is_ended = True
@@ -458,10 +485,45 @@ def _deletes_later(job: Job) -> bool:
     return any(words[0] == b"DEL" for words in job.later or ())
 
 
-async def _load(server: Services, pipeline: Pipeline, job: Job, wanted: Unloaded) -> None:
+def _report_backlog(load: LoadMonitor, backlog: list[Run]) -> None:
+    """Mark the node as busy if a backlog is old, and name a key that most of its commands have."""
+    oldest = backlog[0][0]
+    if 2 * (monotonic_ns(load.clock) - oldest.begun_ns) > load.target_ns:
+        load.note_backlog()
+        keys = Counter([key for _, jobs in backlog[:_SAMPLED_RUNS] for key in jobs[0].keys[:1]])
+        for key, count in keys.most_common(1):
+            if 2 * count > _SAMPLED_RUNS:
+                load.note("hot_key", describe_key(oldest.bucket, key))
+
+
+def may_return(pipeline: Pipeline) -> bool:
+    """True if forwarded commands that have waited may go back to their sender, which knows their clients."""
+    owner = pipeline.owner
+    return isinstance(owner, CallsOfClient) and owner.left_ms > 0 and pipeline.returns < RETURNS_MAX
+
+
+async def _wait_for_disk(
+    server: Services, pipeline: Pipeline, read: Callable[[], Coroutine[Any, Any, None]]
+) -> None:
+    """Wait for a long read. The deadline stays only if another node waits no longer than that."""
+    if may_return(pipeline) and not pipeline.returns:
+        task = server.executor.spawn(read())
+        await asyncio.wait([task], timeout=_LOAD_TARGETS * server.node.load.target_ns / 1e9)
+        if task.done():
+            task.result()
+        else:
+            # The command meets the error again when it comes back.
+            task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+    else:
+        await read()
+    pipeline.has_waited = True
+    if not (isinstance(pipeline.owner, CallsOfClient) and pipeline.owner.left_ms):
+        pipeline.deadline_ns = 0
+
+
+async def _load(server: Services, job: Job, wanted: Unloaded) -> None:
     collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.floor)
     job.loaded = {**(job.loaded or {}), wanted.key.digest: collection}
-    pipeline.deadline_ns = 0
 
 
 async def _fetch(job: Job, wanted: NeedsAnswer) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sadik.comms.peers import Peers
@@ -29,6 +30,7 @@ from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
+from sadik.node.load import LoadMonitor
 from sadik.node.takeover.service import Takeover
 
 if TYPE_CHECKING:
@@ -87,6 +89,8 @@ class ExecutorInterface(Protocol):
 
     def draw_seed(self) -> int: ...
 
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]: ...
+
     async def execute(
         self, session: Session, commands: Sequence[list[bytes]], *, is_part: bool = False
     ) -> list[Reply]: ...
@@ -121,6 +125,7 @@ class NodeServices(Protocol):
     routing: Routing
     contexts: Contexts
     health: NodeHealth
+    load: LoadMonitor
     waking: Waking
     takeover: Takeover
     barrier: Barrier
@@ -162,6 +167,6 @@ class Services(Protocol):
     @property
     def pubsub(self) -> PubSubInterface: ...
 
-    def drop_if_timed_out(self, session: Session, begun_ns: int) -> bool: ...
+    def drop_if_timed_out(self, session: Session, begun_ns: int, is_queued: bool = False) -> bool: ...
 
     def take_together(self, session: Session, commands: Sequence[list[bytes]]) -> None: ...

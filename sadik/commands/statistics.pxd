@@ -19,8 +19,7 @@ cdef class CommandFigures:
 @cython.final
 cdef class SlowLog:
     cdef public long long slower_than_us
-    cdef long long _begun_ns
     cdef public object entries
     cdef object _next_id
 
-    cpdef bint takes(self, long long microseconds, long long begun_ns) except -1
+    cpdef bint takes(self, long long microseconds) except -1

@@ -1,6 +1,6 @@
 """Statistics of commands for INFO, LATENCY and SLOWLOG: calls, latencies, and the slowest commands.
 
-The time of a command runs from the turn that has read it to the hand-over of its reply, so waiting for other
+A command's latency runs from the turn that has read it to the hand-over of its reply, so waiting for other
 nodes and for disks counts. Commands of one batch take equally long, and cost one addition together.
 
 This module is compiled (``statistics.pxd``).
@@ -94,7 +94,7 @@ class SlowCommand(NamedTuple):
 
 
 class SlowLog:
-    """The latest commands that took long.
+    """The latest commands that ran long. As in Redis, waiting does not count.
 
     Attributes:
         slower_than_us: Commands that take at least that long are kept: 0 keeps all, a negative one none.
@@ -104,16 +104,10 @@ class SlowLog:
     def __init__(self) -> None:
         self.slower_than_us = 10_000
         self.entries: deque[SlowCommand] = deque(maxlen=128)
-        self._next_id = self._begun_ns = 0
+        self._next_id = 0
 
-    def takes(self, microseconds: int, begun_ns: int) -> bool:
-        """Whether to log a command. Only one command of a turn is logged, unless the threshold is 0."""
-        if not 0 <= self.slower_than_us <= microseconds or (
-            self.slower_than_us and begun_ns == self._begun_ns
-        ):
-            return False
-        self._begun_ns = begun_ns
-        return True
+    def takes(self, microseconds: int) -> bool:
+        return 0 <= self.slower_than_us <= microseconds
 
     def resize(self, length: int) -> None:
         """Set the most entries that the slow log keeps."""

@@ -30,6 +30,8 @@ _WOKEN_MAX: Final = 128
 _MISSES_FREE: Final = 4
 _PAUSE_S: Final = 0.05
 """The pause after more than ``_MISSES_FREE`` empty pops in a row. The coordinator may be mistaken."""
+_KEPT_S: Final = 1.0
+"""A kept watch ends after this time. The next read then refreshes the consumer's idle time."""
 _MISSES_MAX: Final = 16
 """After so many misses a client pops from its first key without its turn, for the same reason."""
 
@@ -80,6 +82,7 @@ class _WaitQueue:
     Attributes:
         watched_ms: The arrival that the coordinator knows of; None if the coordinator has not been asked.
         called: The number of clients that have a turn.
+        readers: The consumers that keep the watch while they do not wait.
     """
 
     def __init__(self, place: Watched) -> None:
@@ -87,6 +90,7 @@ class _WaitQueue:
         self.waiters: OrderedDict[_BlockedClient, None] = OrderedDict()
         self.watched_ms: int | None = None
         self.called = 0
+        self.readers: set[bytes] = set()
 
 
 class BlockedClients:
@@ -123,6 +127,26 @@ class BlockedClients:
     def is_list_awaited(self, bucket: bytes, keys: Sequence[bytes]) -> bool:
         """Return True if clients of this node wait for one of these lists. A new client comes after them."""
         return bool(self._queues) and any(self._is_watched(Watched(bucket, key, typed.LIST)) for key in keys)
+
+    def keep(self, places: Sequence[Watched], reader: bytes) -> None:
+        """Keep the watches of the following wait until they fire. The reader has just found nothing."""
+        queues = [self._queue_of(place) for place in places]
+        for queue in queues:
+            queue.readers.add(reader)
+        asyncio.get_running_loop().call_later(_KEPT_S, self._release, queues, reader)
+
+    def is_kept(self, place: Watched, reader: bytes) -> bool:
+        """True if no element was announced since ``keep``."""
+        return self._is_watched(place) and reader in self._queues[place].readers
+
+    def _release(self, queues: list[_WaitQueue], reader: bytes) -> None:
+        for queue in queues:
+            queue.readers.discard(reader)
+            if not queue.waiters and self._queues.get(queue.place) is queue:
+                self._watch(queue)
+
+    def _queue_of(self, place: Watched) -> _WaitQueue:
+        return self._queues.get(place) or self._queues.setdefault(place, _WaitQueue(place))
 
     async def first(
         self,
@@ -172,7 +196,7 @@ class BlockedClients:
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
         pops: Pops[T] | None,
     ) -> tuple[bytes, Sequence[T]] | None:
-        queues = [self._queues.setdefault(place, _WaitQueue(place)) for place in places]
+        queues = [self._queue_of(place) for place in places]
         for queue in queues:
             queue.waiters[waiter] = None
         session.on_end = waiter.end
@@ -212,6 +236,8 @@ class BlockedClients:
     def _watch(self, queue: _WaitQueue) -> None:
         """Tell the coordinator of the oldest client once all turns are over, or that nobody waits."""
         watches = self._watches
+        if queue.readers and queue.watched_ms is not None:
+            return
         if not queue.waiters:
             del self._queues[queue.place]
             watches.end(queue.place)
@@ -224,6 +250,9 @@ class BlockedClients:
     def _wake_clients(self, queue: _WaitQueue, elements: int) -> None:
         """Give the first clients of a queue a turn, also those that are busy with another key."""
         queue.watched_ms = None
+        queue.readers.clear()
+        if not queue.waiters:
+            asyncio.get_running_loop().call_soon(self._release, [queue], b"")
         for waiter in islice(queue.waiters, min(elements, _WOKEN_MAX)):
             queue.called += 1
             waiter.turns.append(queue)

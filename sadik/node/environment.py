@@ -81,6 +81,7 @@ class Environment:
     Attributes:
         worker: Runs blocking calls. The node closes it.
         make_links: Replaces the internode links, which otherwise run over byte streams.
+        usage: Gives CPU time and page faults (``LoadMonitor``). By default both stay 0.
     """
 
     worker: Worker
@@ -94,6 +95,7 @@ class Environment:
     open_engine: EngineOpener = open_engine
     open_hint_engine: EngineOpener = open_hint_engine
     make_links: Callable[[NodeConfig, Identity], Links] | None = None
+    usage: Callable[[], tuple[int, int]] = field(default=lambda: (0, 0))
 
     def links(self, config: NodeConfig, identity: Identity) -> Links:
         if self.make_links is not None:

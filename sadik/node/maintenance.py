@@ -25,7 +25,7 @@ _EXPIRED_IDLE_S = 1.0
 _EXPIRED_SHARE_MIN = 0.5
 """The least share of time for expiry under load. It must keep up with the writes of clients."""
 CATCH_UP_SHARE = 0.1
-"""The most time for each job that follows a start or an outage, while clients send requests."""
+"""The most time for each job that follows a start or an outage, while clients send many requests."""
 _TREES_IDLE_S = 1.0
 _EXPIRY_IDLE_S = 60.0
 

@@ -44,6 +44,7 @@ from sadik.node.health import NodeHealth
 from sadik.node.hooks import Feature, Retention
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
+from sadik.node.load import LoadMonitor
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
 from sadik.node.purging.horizon import Horizon
@@ -99,6 +100,7 @@ class Node:
         self.instruments = CoordinatorInstruments(environment.registry)
         self.background = BackgroundRunner(self.clock)
         self.admission = AdmissionController(self.clock, self.instruments.operations)
+        self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
         self._directory, self._worker, self._joins = directory, environment.worker, bool(kept)
         self._features: list[Feature] = []
         self._retentions: list[Retention] = []
@@ -288,6 +290,7 @@ class Node:
             peers=peers,
             links=self.transport,
             waking=self.waking,
+            load=self.load,
             is_complete=lambda: self.exchange.is_complete,
             stored=self.cluster_state.stored,
             store=self.cluster_state.store,
@@ -520,6 +523,7 @@ class Node:
         self.health.look()
         self.batches.on_level(self.members.has_level(levels.FORWARDED_UPDATES))
         now_ns = self.clock.monotonic_ns()
+        self.load.on_tick(now_ns, self.peers.limits.request_extra_ms * 1_000_000)
         self.takeover.on_tick(now_ns)
         self.batches.on_tick(now_ns)
         self._forwards.on_tick()

@@ -18,8 +18,10 @@ _HALF_SHARE_LAG_NS: Final = 200_000
 """The mean lag of the event loop at which background work gets half of the time."""
 _LAG_MAX_NS: Final = 39 * _HALF_SHARE_LAG_NS
 """The cap on one sample of lag. So a stall is soon forgotten, and the share is a fortieth at least."""
-_BUSY_NS: Final = 250_000_000
-"""A node counts as busy for this long after a request."""
+_RATE_NS: Final = 250_000_000
+"""The interval over which requests are counted."""
+_REQUEST_NS: Final = 5_000_000
+"""The time that is left free for each request, so that few of them wait for a step."""
 _SAMPLE_WEIGHT: Final = 1 / 16
 """The weight of the newest sample in the moving average of the lag."""
 _CREDIT_NS: Final = 100_000_000
@@ -48,15 +50,17 @@ class AdmissionController:
         self._requests = requests
         self._seen = 0.0
         self._lag_ns = 0.0
-        self._busy_seen = -1.0
-        self._busy_until_ns = 0
+        self._counted = self._idle_share = 0.0
+        self._counted_ns = 0
 
-    def is_busy(self) -> bool:
-        """Whether the node has had requests lately. A node that has just started counts as busy."""
-        now_ns, before, self._busy_seen = self.clock.monotonic_ns(), self._busy_seen, self._requests()
-        if self._busy_seen != before:
-            self._busy_until_ns = now_ns + _BUSY_NS
-        return now_ns < self._busy_until_ns
+    def idle_share(self) -> float:
+        """Estimate the share of time that requests leave. A node that has just started counts as busy."""
+        now_ns = self.clock.monotonic_ns()
+        self._counted_ns = self._counted_ns or now_ns
+        if (elapsed_ns := now_ns - self._counted_ns) >= _RATE_NS:
+            before, self._counted, self._counted_ns = self._counted, self._requests(), now_ns
+            self._idle_share = 1 - (self._counted - before) * _REQUEST_NS / elapsed_ns
+        return self._idle_share
 
     async def sleep(self, for_ns: int) -> None:
         """Sleep, let the event loop do all ready work, and update the share from the lag."""
@@ -79,7 +83,7 @@ class Pace:
     Args:
         share_min, share_max: Bounds of the share, for work that must keep up with clients, and for work that
             nobody waits for.
-        busy_share_max: The bound while requests come. The lag misses other processes that wait for the core.
+        busy_share_max: The bound under many requests. The lag misses other processes that wait for the core.
         bytes_per_second_max: As ``limit`` takes it.
     Attributes:
         bytes_per_second_max: The limit in force; 0: none.
@@ -109,8 +113,7 @@ class Pace:
     def count(self, worked_ns: int, bytes_moved: int = 0, *, share_min: float = 0.0) -> None:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
-        is_bound = self._busy_share_max < self._share_max and self._controller.is_busy()
-        share_max = self._busy_share_max if is_bound else self._share_max
+        share_max = min(self._share_max, max(self._busy_share_max, self._controller.idle_share()))
         took_ns = worked_ns / min(share_max, max(share_min, self._share_min, self._controller.share))
         if self.bytes_per_second_max:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)

@@ -8,7 +8,7 @@ from sadik.storage.log_files cimport Log, LogTail
 cdef class Appender:
     cdef public object segment_bytes_max, reserve_bytes
     cdef readonly object failed
-    cdef readonly bint is_closed
+    cdef readonly bint is_closed, has_usual_reserve
     cdef object _index, _no_segment
     cdef readonly LogTail _writer
     cdef Log _log

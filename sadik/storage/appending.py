@@ -16,7 +16,7 @@ from sadik.kernels import segment
 from sadik.kernels.buffers import Buffer
 from sadik.storage.engine import Columns
 from sadik.storage.log_files import Log, NoSegment, SegmentWriter, SystemValue, system_digest, system_flags
-from sadik.storage.reserve import check_free, only_buries, stores_nothing
+from sadik.storage.reserve import check_free, only_buries, segment_bytes_for, stores_nothing, usual_reserve
 from sadik.storage.segment_file import DATA_START, LOG
 from sadik.storage.steps import HEAD, HEAD_DIGEST, HEAD_NAME
 
@@ -79,9 +79,10 @@ class Appender:
         is_closed: The engine is closed.
     """
 
-    def __init__(self, log: Log, segment_bytes_max: int, reserve_bytes: int) -> None:
+    def __init__(self, log: Log, segment_bytes_max: int, reserve_bytes: int | None) -> None:
         self.segment_bytes_max = segment_bytes_max
-        self.reserve_bytes = reserve_bytes
+        self.has_usual_reserve = reserve_bytes is None
+        self.reserve_bytes = usual_reserve(log, segment_bytes_max) if reserve_bytes is None else reserve_bytes
         self.failed: str | None = None
         self.is_closed = False
         self._log = log
@@ -255,11 +256,14 @@ class Appender:
             length = len(encode(self._no_segment))
         except OverflowError as error:
             raise InvalidRequest(f"a number is too large, or a batch reaches 4 GiB: {error}") from error
-        room = max(self.segment_bytes_max, DATA_START + length)
         free = None if urgent else check_free(self._log, length, self.reserve_bytes // (2 if bury else 1))
         writer = self._writer
         if isinstance(writer, NoSegment) or writer.tail + length > writer.room:
             self.end_segment()
+            if self.has_usual_reserve:
+                # The disk may have been enlarged.
+                self.reserve_bytes = max(self.reserve_bytes, usual_reserve(self._log, self.segment_bytes_max))
+            room = max(segment_bytes_for(self._log, self.segment_bytes_max), DATA_START + length)
             writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=room)
         if free is not None:
             self._set_limit(writer, writer.tail + length, free - length)

@@ -26,6 +26,7 @@ from sadik.errors import StorageError, StorageFailed
 from sadik.kernels import segment
 from sadik.storage.log_files import NO_ROOM, Damage, Log, SegmentWriter, close_quietly, number_of
 from sadik.storage.removals import REMOVAL_BYTES, Removals
+from sadik.storage.reserve import RESERVE_SEGMENTS, segment_bytes_for
 from sadik.storage.segment_file import (
     COPY,
     DATA_START,
@@ -52,6 +53,8 @@ DEAD_RATIO_MIN: Final = 0.4
 """The share of garbage at which a segment is compacted. Write amplification stays under 1 / 0.4."""
 DEAD_RATIO_FULL: Final = 0.05
 """The share of garbage at which a segment is compacted on a nearly full disk."""
+_DEAD_RATIO_LAST: Final = 0.001
+"""The same once tombstones fill the reserve. Random deletes leave little garbage in each segment."""
 SMALL_SHARE: Final = 16
 SMALL_COUNT: Final = 8
 """Segments below a sixteenth of the full size are merged once there are eight: restarts leave them behind."""
@@ -297,7 +300,7 @@ class Compactor:
 
     def __init__(self, log: Log, *, segment_bytes_max: int) -> None:
         self._log = log
-        self._segment_bytes_max = segment_bytes_max
+        self._segment_bytes_max = self._configured_bytes = segment_bytes_max
         self._retry_round = 0
         self._trend = LiveTrend()
         # The removals that were pinned at the last look, and the bytes copied since they last fell.
@@ -321,7 +324,10 @@ class Compactor:
         in_order = sorted(candidates, key=number_of)
         sound = [found for found in in_order if not found.damaged]
         free, pinning = log.free_bytes(0), None
-        if has_room := free > 2 * self._segment_bytes_max:
+        self._segment_bytes_max = segment_bytes_for(log, self._configured_bytes)
+        dead_min = DEAD_RATIO_FULL if free > 2 * self._segment_bytes_max else _DEAD_RATIO_LAST
+        if free > (RESERVE_SEGMENTS + 1) * self._segment_bytes_max:
+            dead_min = DEAD_RATIO_MIN
             emptying = self._trend.emptying(sound, survey, log.clock.monotonic_ns())
             if (pinning := self._pinning(sound, survey)) is not None and pinning not in emptying:
                 self._unpinning_bytes += survey.live(pinning)
@@ -332,9 +338,7 @@ class Compactor:
             for found, before in zip(emptying, sizes, strict=False):
                 if before < self._segment_bytes_max - _SLACK_BYTES:
                     in_order.remove(found)
-        if chosen := self._choose_victims(
-            in_order, survey, free, DEAD_RATIO_MIN if has_room else DEAD_RATIO_FULL
-        ):
+        if chosen := self._choose_victims(in_order, survey, free, dead_min):
             return self._run(chosen, survey, None)
         if pinning is None and (pile := self._segments_to_compare(sound, survey)):
             return self._run(pile, survey, Removals(log, pile))

@@ -45,7 +45,6 @@ from sadik.storage.log_directory import lock_directory, recover
 from sadik.storage.log_files import NOWHERE, ClosedIndex, Damage, Log, system_digest
 from sadik.storage.maintenance import Maintenance
 from sadik.storage.recovery import ACCEPTED_LOSS, Tail, encode_regions
-from sadik.storage.reserve import usual_reserve
 from sadik.storage.segment_file import SEGMENT_BYTES_LIMIT
 from sadik.storage.steps import HEAD_NAME
 
@@ -60,7 +59,7 @@ class LogEngine:
     """The default engine; see ``Engine`` for what its methods promise. Made by ``open``."""
 
     def __init__(
-        self, log: Log, lock: Lock, *, tails: list[Tail], segment_bytes_max: int, reserve_bytes: int
+        self, log: Log, lock: Lock, *, tails: list[Tail], segment_bytes_max: int, reserve_bytes: int | None
     ) -> None:
         self._log = log
         self._keydir = log.index
@@ -91,7 +90,7 @@ class LogEngine:
             partitions: Tables of the index, a power of two; may differ from the last time.
             segment_bytes_max: From 4096, below 4 GiB.
             reserve_bytes: The disk space to keep free for compaction. None takes a sixteenth of the log and
-                the free space together, and at most one segment.
+                the free space together, and at most three segments.
         Raises:
             DirectoryLocked: Another process has it open.
             WrongFormat: It is of a newer version, or not a log; left untouched.
@@ -112,8 +111,6 @@ class LogEngine:
                 index=keydir.Keydir(partitions),
             )
             recovery = recover(log)
-            if reserve_bytes is None:
-                reserve_bytes = usual_reserve(log, segment_bytes_max)
             engine = cls(
                 log,
                 lock,
@@ -186,7 +183,7 @@ class LogEngine:
 
     @reserve_bytes.setter
     def reserve_bytes(self, value: int) -> None:
-        self._appender.reserve_bytes = value
+        self._appender.reserve_bytes, self._appender.has_usual_reserve = value, False
 
     # Reading
 

@@ -10,10 +10,13 @@ from sadik.kernels.buffers import Buffer
 from sadik.storage.log_files import Log
 
 _RESERVE_DIVISOR: Final = 16
+RESERVE_SEGMENTS: Final = 3
+"""Tombstones may take half of the reserve. The rest must hold the copy of any segment."""
+_SEGMENT_BYTES_MIN: Final = 1 << 18
 
 
 def usual_reserve(log: Log, segment_bytes_max: int) -> int:
-    """The default reserve: a sixteenth of the log and the free space together, at most one segment.
+    """The default reserve: a sixteenth of the log and the free space together, at most three segments.
 
     A share of the free space alone would shrink with each open on a full disk.
     """
@@ -23,7 +26,13 @@ def usual_reserve(log: Log, segment_bytes_max: int) -> int:
 
 def reserve_of(room: int, segment_bytes_max: int) -> int:
     """The reserve of a log whose files and free space have so many bytes together."""
-    return min(segment_bytes_max, room // _RESERVE_DIVISOR)
+    return min(RESERVE_SEGMENTS * segment_bytes_max, room // _RESERVE_DIVISOR)
+
+
+def segment_bytes_for(log: Log, segment_bytes_max: int) -> int:
+    """The size of a new segment. It is smaller on a small disk, so that it fits into the reserve."""
+    fitting = usual_reserve(log, segment_bytes_max) // RESERVE_SEGMENTS
+    return min(segment_bytes_max, max(fitting, _SEGMENT_BYTES_MIN))
 
 
 def check_free(log: Log, length: int, reserve_bytes: int) -> int:

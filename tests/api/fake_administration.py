@@ -56,6 +56,7 @@ class FakeAdministration:
             "open_files_max": 11_088,
             "is_open": False,
             "limits_hit": [],
+            "bottlenecks": {},
             "certificate_ends_ms": None,
             "resp_cluster": "",
             "resp_cluster_is_local": False,

@@ -51,7 +51,7 @@ def a_node_behind_a_broken_link_counts_as_down() -> Iterator[None]:
 def a_paused_node_runs_old_input() -> Iterator[None]:
     """A node that resumes runs the commands of clients that have retried elsewhere."""
     with (
-        replaced(Waking, "is_timeout", lambda self, waited_ns: False),
+        replaced(Waking, "is_timeout", lambda *_: False),
         replaced(Waking, "probe", lambda self: None),
     ):
         yield

@@ -181,3 +181,12 @@ def test_time_waited_for_others_is_rest() -> None:
         assert world.hours.now_s == pytest.approx(1000 + 10, abs=0.2)
 
     run(main)
+
+
+@pytest.mark.parametrize(("every_ms", "least", "most"), [(50, 0.7, 1), (2, 0.05, 0.11)])
+def test_catch_up_work_is_bounded_only_under_many_requests(every_ms: int, least: float, most: float) -> None:
+    def story(world: World) -> Coroutine[None, None, float]:
+        pace = Pace(world.controller, busy_share_max=0.1)
+        return world.share(world.work(pace, 1), world.serve(every_ms, 0.1))
+
+    assert least < run(story) < most

@@ -42,7 +42,7 @@ def test_small_segments_are_left_alone_where_no_two_fit_into_one() -> None:
     engine = open_log(files, segment_bytes=4 << 20)
     settle(engine)
     assert engine.statistics().details["compacted_bytes"] == 0
-    files.capacity_bytes += 4 << 20
+    files.capacity_bytes += 256 << 20
     settle(engine)
     assert engine.statistics().segments < 8
     assert len(contents(engine)) == 60

@@ -280,6 +280,7 @@ class Report(TypedDict):
         open_files: Number of open files and connections.
         open_files_max: Limit of this number; 0 for none.
         limits_hit: The labels of `sadik_limit_hits_total` that have risen in the last ten minutes.
+        bottlenecks: What has slowed the node down in the last minute, each kind with a detail or none.
         is_open: Whether other machines reach the node, and it wants no secret.
         certificate_ends_ms: Null without TLS.
         resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
@@ -303,6 +304,7 @@ class Report(TypedDict):
     open_files: int
     open_files_max: int
     limits_hit: list[str]
+    bottlenecks: dict[str, str]
     is_open: bool
     certificate_ends_ms: int | None
     resp_cluster: str

@@ -98,6 +98,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         oversized: The first keys whose siblings it cannot send to other nodes.
         conversions: The conversions that it drives.
         limits_hit: ``LimitHits.recent``.
+        bottlenecks: ``LoadMonitor.bottlenecks``.
         buckets, queues: Its largest ones.
     """
 
@@ -137,6 +138,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     buckets: list[BucketUsage] = []
     queues: list[QueueLength] = []
     limits_hit: list[str] = []
+    bottlenecks: dict[str, str] = {}
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
     backlog: dict[str, Backlog] = {}
@@ -187,6 +189,7 @@ def report(
         oversized=node.oversized.keys(),
         conversions=node.conversions.progress(),
         limits_hit=node.limit_hits.recent(),
+        bottlenecks=node.load.bottlenecks(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

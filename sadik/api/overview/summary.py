@@ -46,6 +46,7 @@ def report_document(ahead_ms: int, one: NodeReport) -> dict[str, Any]:
         "open_files": one.open_files,
         "open_files_max": one.open_files_max,
         "limits_hit": one.limits_hit,
+        "bottlenecks": one.bottlenecks,
         "is_open": one.is_open,
         "certificate_ends_ms": one.certificate_ends_ms,
         "resp_cluster": one.resp_cluster,

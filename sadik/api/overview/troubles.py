@@ -44,6 +44,33 @@ _LIMITS: Final = {
         "Shrink the client-side caches, or raise tracking-table-max-keys and --memory-max",
     ),
 }
+_BOTTLENECKS: Final = {
+    "overload": (
+        "was overloaded: requests waited long in its queues, or were shed",
+        "Reduce the load, or add nodes or processes. Clients should back off before they retry",
+    ),
+    "hot_key": (
+        "had a backlog of commands on the hot {}",
+        "One node runs all updates of a key, so more nodes do not help. Spread the load over several keys",
+    ),
+    "large_command": (
+        "was blocked for {}",
+        "Process fewer elements per command. SLOWLOG on that node lists such commands",
+    ),
+    "rewrite": (
+        "rewrote {} to change a part of it",
+        "Each change stores and replicates the whole string. Split it into keys of a few kilobytes",
+    ),
+    "cold_disk": (
+        "often waited for disk reads, because its page cache lacked the data",
+        "This passes after a reboot. Otherwise leave more memory to the page cache, or add nodes",
+    ),
+    "slow_node": (
+        "was demoted because it ran much slower than its peers",
+        "Check its CPU quota, its swap and disk, and other load on its machine",
+    ),
+}
+_BACKLOG_HINTS: Final = 10_000
 _PARTITIONS_SHOWN: Final = 8
 _MINUTE_MS: Final = 60_000
 _DAY_MS: Final = 86_400_000
@@ -198,6 +225,9 @@ def _limits(reports: Mapping[str, Any]) -> Findings:
         for limit, (what, advice) in _LIMITS.items():
             if limit in one.get("limits_hit", ()):
                 yield "warning", f"In the last 10 minutes, node {name} {what}", advice
+        for kind, (what, advice) in _BOTTLENECKS.items():
+            if (detail := one.get("bottlenecks", {}).get(kind)) is not None:
+                yield "warning", f"In the last minute, node {name} {what.format(detail)}", advice
 
 
 def _refills(reports: Mapping[str, Any]) -> Findings:
@@ -399,9 +429,11 @@ def _disks(reports: Mapping[str, Any]) -> Findings:
 
 def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings:
     since: dict[str, int] = {}
+    counts: Counter[str] = Counter()
     for one in reports.values():
         for share in one["hints"]["owners"]:
             since[share["owner"]] = min(since.get(share["owner"], now_ms), share["oldest_ms"])
+            counts[share["owner"]] += share.get("hints", 0)
     for owner, oldest_ms in since.items():
         if now_ms - oldest_ms > age_max_ms / 2:
             waited, most = ((now_ms - oldest_ms) // _MINUTE_MS, age_max_ms // _MINUTE_MS)
@@ -415,6 +447,12 @@ def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings
                 "warning",
                 f"Node {owner} is up but is not accepting its hints",
                 "Check its log for the cause, such as a full disk or clock skew",
+            )
+        elif owner in reports and counts[owner] > _BACKLOG_HINTS:
+            yield (
+                "warning",
+                f"Node {owner} is catching up on a backlog of {counted(counts[owner], 'hint')}",
+                "Delivery is automatic. Check `sadik can-stop` before stopping another node",
             )
 
 

@@ -5,6 +5,7 @@ from sadik.node.coordinator.batches cimport Batches
 from sadik.api.resp.batch_window cimport BatchWindow
 from sadik.api.resp.pipelines cimport Pipelines
 from sadik.commands.instruments cimport RespInstruments
+from sadik.commands.request_queue cimport RequestQueue
 from sadik.commands.statistics cimport CommandFigures
 from sadik.env.clock cimport monotonic_ns, wall_ms
 from sadik.kernels.native cimport resp
@@ -20,7 +21,7 @@ cdef object _NEED_INPUT, _COMMAND, _ASIDE
 cdef class BatchRuns(Runs):
     cdef public int64_t arrived_ns
     cdef public Py_ssize_t unanswered
-    cdef public bint in_flight, is_far, logged
+    cdef public bint in_flight, is_far
 
 
 @cython.final
@@ -35,15 +36,21 @@ cdef class Batcher:
     cdef object _readiness, _waking
     cdef public RespInstruments _instruments
     cdef public Pipelines _pipelines
+    cdef RequestQueue _queue
     cdef Batch _batch
     cdef BatchRuns _runs
 
     cpdef is_loading(self)
+    @cython.locals(buffer=ClientBuffer)
+    cdef list _enqueue(self, list buffers, int64_t arrived_ns)
+    @cython.locals(count=Py_ssize_t)
+    cpdef refuse(self, ClientBuffer buffer, reply)
+    @cython.locals(begun_ns=int64_t, took_us=int64_t)
     cpdef _run_batch(self, BatchRuns runs, Batch batch)
     @cython.locals(instruments=RespInstruments)
     cpdef _answer_bucket(self, BatchRuns runs, Batch batch, numbers, bucket)
     @cython.locals(instruments=RespInstruments, figures=CommandFigures, took_ns=int64_t, took_us=int64_t, total=int64_t, count=int64_t)
-    cpdef _count(self, BatchRuns runs, Batch batch, first, counts)
+    cpdef _count(self, BatchRuns runs, counts)
     cpdef _close(self, BatchRuns runs, numbers, needing)
     @cython.locals(buffer=ClientBuffer, commands=list, again=list, ended=list)
     cpdef list _run_mixed(self, BatchRuns runs, Batch batch, list others)

@@ -9,6 +9,9 @@ The other commands at the head of each connection's input go to the executor (``
 A connection *waits* until its commands are answered, and contributes nothing more. So each connection's order
 is kept. There is no order between connections.
 
+While too many operations are in flight, connections queue with their input unparsed
+(``commands/request_queue.py``). Their sockets are then read only up to a limit, so TCP slows the clients.
+
 This module is compiled (``batcher.pxd``).
 """
 
@@ -28,6 +31,7 @@ from sadik.api.resp.pubsub import PubSub
 from sadik.commands.executor import Executor
 from sadik.commands.instruments import RespInstruments
 from sadik.commands.replies import encode
+from sadik.commands.request_queue import RequestQueue
 from sadik.commands.values import Failure, Reply
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
@@ -40,10 +44,18 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
+from sadik.node.load import LoadMonitor
 
 log = logging.getLogger("sadik.resp")
 
 _ROUNDS_PER_TURN: Final = 8
+_WINDOW_BUSY: Final = 4096
+_WINDOW_CALM: Final = 12_288
+"""These two count operations (``RequestQueue``)."""
+_ADMITTED_BYTES: Final = 128 * 1024
+"""A round takes queued connections until they have this much input."""
+_LEFT_OVER_MAX: Final = 64
+"""If a turn leaves more connections with input, they queue."""
 _NEED_INPUT: Final = resp.NEED_INPUT
 _COMMAND: Final = resp.COMMAND
 _ASIDE: Final = resp.ASIDE
@@ -60,13 +72,12 @@ class BatchRuns(resp.Runs):
         unanswered: The number of runs without an answer.
         in_flight: The turn has ended before the last answer.
         is_far: Some operations wait for another site.
-        logged: One operation of the batch is in the slow log already, and stands for the others.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.arrived_ns = self.unanswered = 0
-        self.in_flight = self.is_far = self.logged = False
+        self.in_flight = self.is_far = False
 
 
 class Batcher:
@@ -86,6 +97,7 @@ class Batcher:
         readiness: Readiness,
         store: Store,
         waking: Waking,
+        load: LoadMonitor,
         executor: Executor,
         pubsub: PubSub,
         instruments: RespInstruments,
@@ -105,6 +117,7 @@ class Batcher:
         self._readiness = readiness
         self._store = store
         self._waking = waking
+        self._queue = RequestQueue(self, load, config, None, _WINDOW_BUSY, _WINDOW_CALM)
         self._instruments = instruments
         self._clock = clock
         self._operations_max = config.resp.batch_operations_max
@@ -134,6 +147,9 @@ class Batcher:
             return
         try:
             for _ in range(_ROUNDS_PER_TURN):
+                if not self._queue.is_open():
+                    buffers = self._admit(buffers, buffers is taken, arrived_ns)
+                    taken = taken + buffers
                 batch, runs = self._batch, self._runs
                 self._batch = self._runs = None
                 if batch is None or runs is None:
@@ -159,11 +175,75 @@ class Batcher:
         finally:
             for buffer in taken:
                 buffer.uncork()
+            if self._queue.waiting and self._queue.has_room():
+                self._queue.admit_soon()
         # A deep pipeline goes on in the next turn, after the new input of all clients. Its own socket is not
         # read meanwhile, or the client could send faster than it is served.
+        if len(buffers) > _LEFT_OVER_MAX:
+            buffers = self._enqueue(buffers, arrived_ns)
+            self._queue.admit_soon()
         for buffer in buffers:
             buffer.owner.limit_backlog()
             buffer.owner.wake()
+
+    def _admit(
+        self, buffers: list[resp.ClientBuffer], are_new: bool, arrived_ns: int
+    ) -> list[resp.ClientBuffer]:
+        """Choose the connections of a round. Those of the last round continue while there is room."""
+        if not are_new and self._queue.has_room():
+            return buffers
+        admitted, size = self._enqueue(buffers, arrived_ns), 0
+        while size < _ADMITTED_BYTES and (buffer := self._queue.take()) is not None:
+            admitted.append(buffer)
+            size += buffer.buffered()
+        return admitted
+
+    def _enqueue(self, buffers: list[resp.ClientBuffer], arrived_ns: int) -> list[resp.ClientBuffer]:
+        """Queue the connections whose input could run, and return the others."""
+        others, deadline_ns = [], self._batches.deadline_ns()
+        for buffer in buffers:
+            if buffer in self._queue.waiting and self._queue.shed(buffer, arrived_ns):
+                continue
+            if buffer.buffered() and not (buffer.waiting or buffer.owner.closing):
+                buffer.owner.note_input(arrived_ns)
+                buffer.owner.limit_backlog()
+                self._queue.add(buffer, deadline_ns)
+            elif buffer not in self._queue.waiting:
+                others.append(buffer)
+        return others
+
+    def admit_from(self, queue: RequestQueue) -> None:
+        next(iter(queue.waiting)).enlist()
+        self.window.hurry()
+
+    def has_left(self, buffer: resp.ClientBuffer, since_ns: int) -> bool:
+        connection: RespConnection = buffer.owner
+        return connection.closing or (
+            connection.ended and connection.server.drop_if_timed_out(connection.session, since_ns, True)
+        )
+
+    def refuse(self, buffer: resp.ClientBuffer, reply: Failure) -> None:
+        """Refuse the fast-path commands at the head of a connection's input. The rest queues again."""
+        connection, count = buffer.owner, 0
+        may_reply = connection.uses_batch and not (connection.closing or connection.blocked or buffer.waiting)
+        # The parser reports an error again in the connection's next turn.
+        try:
+            while may_reply and not connection.pending and buffer.pull(None, b"", 0) == _COMMAND:
+                words = buffer.arguments or connection.command()
+                if words and (name := words[0][:16].decode("latin-1").lower()) in resp.FAST_PATH:
+                    self._instruments.rejected(name, reply)
+                    count += 1
+                else:
+                    connection.defer([words])
+        except ProtocolError:
+            connection.wake()
+        data = encode(reply, 2) * count
+        sent = buffer.send(data, False) if data else 0
+        self._instruments.bytes_out.value += sent
+        if sent < len(data):
+            connection.send(data[sent:])
+        if buffer.buffered() or not buffer.is_fast:
+            connection.wake()
 
     def _run_batch(self, runs: BatchRuns, batch: columns.Batch) -> None:
         """Hand a batch to the coordinator."""
@@ -173,11 +253,17 @@ class Batcher:
         self._instruments.batch_operations.observe(batch.count)
         runs.unanswered = len(runs.lanes)
         runs.wait()
+        begun_ns = monotonic_ns(self._clock)
         runs.is_far = self._submit(batch, runs.stops, partial(self._answer, runs))
+        took_us = (monotonic_ns(self._clock) - begun_ns) // 1000
+        if self._instruments.slow_log.takes(took_us):
+            self._log_slow(runs, batch, took_us)
         if runs.unanswered:
             runs.in_flight = True
+            # Requests with local quorums must not queue behind those that wait for another site.
             if not runs.is_far:
                 self.window.on_sent(runs)
+                self._queue.enter(runs, batch.count, batch.used + len(batch.values))
 
     def _answer(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
         """Send the replies of some runs."""
@@ -213,7 +299,7 @@ class Batcher:
                 if hits or misses:
                     instruments.count_lookups(bucket, hits, misses)
                 instruments.ok_replies.value += commands
-                self._count(runs, batch, runs.stops[numbers[0] - 1] if numbers[0] else 0, counts)
+                self._count(runs, counts)
                 self._close(runs, numbers, needing)
         except BaseException:
             self._cut_off_clients(runs, numbers)
@@ -225,10 +311,8 @@ class Batcher:
             runs.lanes[number].owner.cut_off("an internal error")
         self._close(runs, numbers, ())
 
-    def _count(
-        self, runs: BatchRuns, batch: columns.Batch, first: int, counts: Sequence[tuple[str, int]]
-    ) -> None:
-        """Count commands by name, all with the batch's latency. The slow log gets operation ``first``."""
+    def _count(self, runs: BatchRuns, counts: Sequence[tuple[str, int]]) -> None:
+        """Count commands by name, all with the batch's latency."""
         instruments, total = self._instruments, 0
         took_ns = monotonic_ns(self._clock) - runs.arrived_ns
         took_us = took_ns // 1000
@@ -237,14 +321,12 @@ class Batcher:
             figures.observe(took_us, count)
             total += count
         instruments.latency.observe(took_ns / 1e9, total)
-        if 0 <= instruments.slow_log.slower_than_us <= took_us and not runs.logged and counts:
-            runs.logged = True
-            self._log_slow(runs, batch, first, took_us)
 
     def _close(self, runs: BatchRuns, numbers: Sequence[int], needing: Sequence[RespConnection]) -> None:
         """Finish answered runs, and resume the connections that have more work waiting."""
         runs.unanswered -= len(numbers)
         if runs.in_flight and (runs.is_far or not runs.unanswered):
+            self._queue.leave(runs)
             whole = len(numbers) == len(runs.lanes)
             buffers = runs.lanes if whole else [runs.lanes[number] for number in numbers]
             awaited = None if runs.is_far else runs
@@ -287,7 +369,7 @@ class Batcher:
             if answers:
                 protocol = buffer.owner.session.protocol
                 buffer.owner.send(b"".join([encode(reply, protocol) for _, reply in answers]))
-            self._count(runs, batch, first, [(name, 1) for name, _ in answers])
+            self._count(runs, [(name, 1) for name, _ in answers])
             bucket = self._store.bucket(buffer.owner.session.bucket)
             self._instruments.count_lookups(bucket, leftovers.hits, leftovers.misses)
             for name, reply in answers:
@@ -302,12 +384,11 @@ class Batcher:
         else:
             finish([])
 
-    def _log_slow(self, runs: BatchRuns, batch: columns.Batch, first: int, took_us: int) -> None:
-        """Put the command of operation ``first`` into the slow log, for its whole batch."""
-        buffer = next(buffer for buffer, stop in zip(runs.lanes, runs.stops, strict=True) if first < stop)
+    def _log_slow(self, runs: BatchRuns, batch: columns.Batch, took_us: int) -> None:
+        """Put the first command of a batch into the slow log, for the whole batch."""
         # The first operation of a command says how many the command has.
-        own = memoryview(batch.commands).cast("i")[first] >> 8
-        ((_, _, words),) = resp.commands_of(batch, first, first + own)
+        buffer, own = runs.lanes[0], memoryview(batch.commands).cast("i")[0] >> 8
+        ((_, _, words),) = resp.commands_of(batch, 0, own)
         self._instruments.slow_log.add(
             buffer.owner.session, words, took_us, wall_ms(self._clock), beside=batch.count - own
         )

@@ -1,4 +1,4 @@
-"""One limit for the buffers of all clients that do not read their replies (``maxmemory-clients``)."""
+"""One limit for the requests, open transactions and unread replies of all clients (``maxmemory-clients``)."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ class ConnectionOwner(Protocol):
 
     def on_close(self, connection: RespConnection) -> None: ...
 
-    def drop_if_timed_out(self, session: Session, begun_ns: int) -> bool: ...
+    def drop_if_timed_out(self, session: Session, begun_ns: int, is_queued: bool = False) -> bool: ...
 
     def allowance_of(self, session: Session) -> Allowance | None: ...
 
@@ -217,10 +217,13 @@ class RespConnection(asyncio.BaseProtocol):
     # Calls of the server.
 
     def waiting_bytes(self) -> int:
-        """The replies and requests that wait because the client does not read."""
-        if not self.blocked or self.lost or self.transport.is_closing():
+        """The input, the commands of an open MULTI, and the replies that the client does not read."""
+        if self.lost or self.transport.is_closing():
             return 0
-        return self.transport.get_write_buffer_size() + len(self.held or b"") + self.buffer.buffered()
+        size = self.buffer.buffered() + self.session.queue_bytes
+        if self.blocked:
+            return size + self.transport.get_write_buffer_size() + len(self.held or b"")
+        return size if size > _BACKLOG_BYTES else 0
 
     def begin(self, session: Session) -> None:
         """Take the session of a new connection."""
@@ -251,6 +254,8 @@ class RespConnection(asyncio.BaseProtocol):
         self.buffer.resp3 = session.protocol == 3
         self.buffer.prefix = bytes([len(session.bucket)]) + session.bucket
         self.update_buffer()
+        if session.queue_bytes > _BACKLOG_BYTES:
+            self.server.budget.note(self)
 
     def update_buffer(self) -> None:
         """Tell the client buffer whether a turn may take fast-path commands from it directly."""
@@ -428,7 +433,7 @@ class RespConnection(asyncio.BaseProtocol):
             self.active_ns = now_ns
             is_stuck = False
         self.unsent = unsent
-        if self.blocked:
+        if self.waiting_bytes():
             self.server.budget.note(self)
         if unsent > limits.output_soft_bytes_max or (unsent and self.closing) or is_stuck:
             self.over_soft_since_ns = self.over_soft_since_ns or now_ns

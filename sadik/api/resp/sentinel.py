@@ -11,16 +11,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from types import NoneType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
 
 from sadik.api.resp.cluster_port import machine_of
 from sadik.api.resp.sentinel_election import Candidate, Choice, Election
 from sadik.api.resp.slot_map import id_of
 from sadik.commands.glob import matcher
 from sadik.commands.replies import push
-from sadik.commands.session import Session
+from sadik.commands.session import CommandError, Recipient, Session
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Packed
 from sadik.comms.peers import Peers
@@ -31,6 +33,7 @@ from sadik.config import NodeConfig
 from sadik.env.awaiting import until
 from sadik.env.clock import Clock
 from sadik.errors import InvalidRequest
+from sadik.features.access.rights import User
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
 from sadik.node.buckets.registry import BucketRegistry
@@ -43,9 +46,15 @@ from sadik.settings import Address
 if TYPE_CHECKING:
     from sadik.api.resp.connection import RespConnection
     from sadik.api.resp.pubsub import PubSub
+    from sadik.api.resp.sentinel_port import SentinelConnection
 
 log = logging.getLogger("sadik.resp")
 
+PORT_USER: Final = User("sentinel port", [])
+"""The user of all clients of the Sentinel port. It has no rights."""
+NO_MASTER: Final = "NOQUORUM this node reaches too few nodes to name a master; ask another node"
+
+_SWITCH: Final = b"+switch-master"
 _TICK_S: Final = 0.05
 _WITHDRAW_MS: Final = 500
 _DATABASE: Final = b"0"
@@ -59,11 +68,13 @@ class _State(Packed, frozen=True):
         address: Where clients reach the sender. Empty while it takes none.
         local_to: The sender's machine, if only clients on that machine reach the address.
         choices: The sender's names, each with its master.
+        port: The sender's Sentinel port, or 0.
     """
 
     address: str = ""
     local_to: str | None = None
     choices: dict[str, Choice | None] = {}  # noqa: RUF012  msgspec copies the default.
+    port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
 
 
 def address_for(session: Session, address: str) -> Address:
@@ -80,6 +91,10 @@ class Sentinel:
 
     Args:
         connections: The open connections of the server, by the ids of their sessions.
+        impaired: ``Takeover.impaired``.
+
+    Attributes:
+        port, port_clients: The Sentinel port or 0, and its connections.
     """
 
     def __init__(
@@ -89,12 +104,16 @@ class Sentinel:
         limits: TimeLimits,
         readiness: Readiness,
         routing: Routing,
+        impaired: Callable[[], set[NodeId]],
         config: NodeConfig,
         clock: Clock,
         connections: Mapping[int, RespConnection],
         pubsub: PubSub,
     ) -> None:
-        self._batches = batches
+        self.port = 0
+        self.port_clients: dict[int, SentinelConnection] = {}
+        self._batches, self._impaired = batches, impaired
+        self._impaired_since_ns: dict[NodeId, int] = {}
         self._buckets = buckets
         self._limits = limits
         self._readiness = readiness
@@ -119,8 +138,10 @@ class Sentinel:
         self._is_informed = False
         self._is_stopped = False
         self._cut_off_ns: int | None = None
-        self._release_after_ns = config.peers.peer_timeout_ms * 1_000_000
+        self._patience_ns = config.peers.peer_timeout_ms * 1_000_000
         self._has_released = False
+        # The hosts that have asked for a master since this node lost its quorum.
+        self._stranded_hosts: set[str] = set()
 
     # Start and stop.
 
@@ -160,6 +181,8 @@ class Sentinel:
 
     def stop(self) -> None:
         self._is_stopped = True
+        for client in list(self.port_clients.values()):
+            client.close()
         if self._telling is not None:
             self._telling.stop()
         if self._ticker is not None:
@@ -172,13 +195,24 @@ class Sentinel:
     def names(self) -> list[str]:
         return list(self._elections)
 
-    async def consult(self) -> None:
+    async def consult(self, session: Session) -> None:
         """Bring the choices up to date. The first question waits one round trip for the other nodes."""
         self._start()
         self._update()
+        if self._has_released:
+            self._stranded_hosts.add(_host_of(session))
         if not self._is_informed:
             timeout_ms = self._config.limits.request_timeout_ms
             await until(lambda: self._is_informed or not self.has_quorum(), timeout_ms)
+
+    def check_handshake(self, session: Session) -> None:
+        """Refuse the HELLO of a stranded host. Lettuce asks only the first Sentinel that accepts it."""
+        if session.cluster is None and _host_of(session) in self._stranded_hosts:
+            raise CommandError(NO_MASTER)
+
+    def port_of(self, node: NodeId) -> int:
+        """The Sentinel port of another node, or 0."""
+        return self._states.get(node, _State()).port
 
     def master(self, name: str) -> Choice | None:
         """The master of a name. None if this node cannot tell, so that the client asks another one."""
@@ -189,10 +223,16 @@ class Sentinel:
         view, degraded = self._batches.view, self._batches.health.degraded
         processes = dict(zip(view.nodes, view.up, strict=True))
         unwell = {node_of(one) for one, is_up in processes.items() if not is_up or one in degraded}
+        since_ns = self._clock.monotonic_ns() - self._patience_ns
+        failed = {*self._batches.health.troubled, *(one for one, is_up in processes.items() if not is_up)}
+        failed.update(one for one, at_ns in self._impaired_since_ns.items() if at_ns <= since_ns)
+        failed = {*map(node_of, failed)}
         addresses = {process: state.address for process, state in self._voters(name)}
         addresses[self._me] = self._address
         return {
-            node_of(process): Candidate(address, node_of(process) not in unwell)
+            node_of(process): Candidate(
+                address, node_of(process) not in unwell | failed, node_of(process) in failed
+            )
             for process, address in sorted(addresses.items())
             if address and processes.get(process)
         }
@@ -237,6 +277,7 @@ class Sentinel:
         if self._ticker is None:
             return
         now_ns, has_quorum = self._clock.monotonic_ns(), self.has_quorum()
+        self._impaired_since_ns = {one: self._impaired_since_ns.get(one, now_ns) for one in self._impaired()}
         unheard = self._linked - self._states.keys() - self._batches.health.degraded
         may_decide = has_quorum and not unheard
         self._is_informed |= may_decide
@@ -258,21 +299,30 @@ class Sentinel:
         )
 
     def _release_clients(self, has_quorum: bool, now_ns: int) -> None:
-        """Close the connections of a master that is cut off, once. Most clients ask anew only after that.
+        """Turn Sentinel clients away from a node that is cut off. Most ask anew only after a disconnect.
 
         The wait lets a node that has only stood still find its links again.
         """
-        me = node_of(self._me)
-        if has_quorum or all(choice.node != me for choice in self._announced.values()):
-            self._cut_off_ns, self._has_released = None, False
+        if has_quorum or not self._readiness.was_ready():
+            self._cut_off_ns, self._has_released, self._stranded_hosts = None, False, set()
         elif self._cut_off_ns is None:
             self._cut_off_ns = now_ns
-        elif not self._has_released and now_ns - self._cut_off_ns >= self._release_after_ns:
+        elif not self._has_released and now_ns - self._cut_off_ns >= self._patience_ns:
             self._has_released = True
-            log.warning("this node reaches too few nodes, and closes its clients' connections for Sentinel")
-            for connection in list(self._connections.values()):
-                if connection.session.cluster is None:
-                    connection.close_after_replies()
+            if any(choice.node == node_of(self._me) for choice in self._announced.values()):
+                log.warning(
+                    "this node reaches too few nodes, and closes its clients' connections for Sentinel"
+                )
+                self._close_clients(lambda session: True)
+        elif self._stranded_hosts:
+            self._close_clients(
+                lambda session: _host_of(session) in self._stranded_hosts and _uses_data(session)
+            )
+
+    def _close_clients(self, is_chosen: Callable[[Session], bool]) -> None:
+        for connection in list(self._connections.values()):
+            if connection.session.cluster is None and is_chosen(connection.session):
+                connection.close_after_replies()
 
     # Subscribers.
 
@@ -286,29 +336,27 @@ class Sentinel:
         )
         # node-redis listens only to the first of these channels.
         self._publish(b"+sdown", f"master {name}", old.address)
-        self._publish(b"+switch-master", name, old.address, master.address)
+        self._publish(_SWITCH, name, old.address, master.address)
+        if old.node == node_of(self._me) != master.node and self._address:
+            self._close_clients(_uses_data)
 
     def _publish(self, channel: bytes, start: str, *addresses: str) -> None:
         """Send a message to the subscribers at this node. Each node announces a switch by itself."""
-        pubsub = self._pubsub
-        audiences = [([b"message"], pubsub.channels.get(channel, {}))]
-        audiences += [
-            ([b"pmessage", pattern], sessions)
-            for pattern, sessions in pubsub.patterns.items()
-            if matcher(pattern)(channel)
-        ]
-        for head, sessions in audiences:
-            for session in sessions.values():
+        clients: list[Recipient] = [*self._connections.values(), *self.port_clients.values()]
+        for client in clients:
+            session = client.session
+            heads = [[b"message"]] * (channel in session.channels)
+            heads += [[b"pmessage", pattern] for pattern in session.patterns if matcher(pattern)(channel)]
+            for head in () if client.closing else heads:
                 places = (address_for(session, address) for address in addresses)
                 text = " ".join([start, *(f"{one.host} {one.port}" for one in places)])
-                if not (connection := self._connections[session.id]).closing:
-                    connection.push(push([*head, channel, text.encode()], session.protocol))
+                client.push(push([*head, channel, text.encode()], session.protocol))
 
     # Other nodes.
 
     def _tell_others(self, address: str) -> None:
         choices = {name: election.choice for name, election in self._elections.items()}
-        self._own_state = _State(address, self._local_to, choices)
+        self._own_state = _State(address, self._local_to, choices, self.port)
         if self._telling is not None:
             self._telling.refresh()
 
@@ -344,3 +392,12 @@ class Sentinel:
         self._linked.discard(node)
         self._states.pop(node, None)
         self._update()
+
+
+def _host_of(session: Session) -> str:
+    return session.address.rpartition(":")[0]
+
+
+def _uses_data(session: Session) -> bool:
+    """False for a connection that uses this node as a Sentinel."""
+    return not (session.last_command.startswith(b"sentinel") or _SWITCH in session.channels)

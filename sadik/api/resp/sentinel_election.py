@@ -49,10 +49,16 @@ class Choice(Packed, frozen=True):
 
 
 class Candidate(NamedTuple):
-    """A node that takes clients. It is healthy if all its processes are up, and none is degraded."""
+    """A node that takes clients.
+
+    Attributes:
+        is_healthy: All its processes are up, and none is demoted.
+        has_failed: It should not stay the master. A short stall demotes a node, but is not worth a switch.
+    """
 
     address: str
     is_healthy: bool
+    has_failed: bool = False
 
 
 class Election:
@@ -108,7 +114,7 @@ class Election:
         if master is None or master.address != choice.address:
             return choice.node == self._node or now_ns >= self._awaited_until_ns
         self._awaited_until_ns = 0
-        return not master.is_healthy and candidates[successor].is_healthy and now_ns >= self._held_until_ns
+        return master.has_failed and candidates[successor].is_healthy and now_ns >= self._held_until_ns
 
     def _choose(self, choice: Choice, now_ns: int) -> None:
         if self.choice is not None:

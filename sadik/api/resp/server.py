@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sadik.api.full_node import FullNode
-from sadik.api.listening import Listener, listen
+from sadik.api.listening import Factory, Listener, listen
 from sadik.api.logins import Logins
 from sadik.api.resp import information, metering
 from sadik.api.resp.batcher import Batcher
@@ -27,6 +27,7 @@ from sadik.api.resp.monitors import Monitors
 from sadik.api.resp.pubsub import PubSub
 from sadik.api.resp.pubsub_order import MessageOrder
 from sadik.api.resp.sentinel import Sentinel
+from sadik.api.resp.sentinel_port import SentinelConnection
 from sadik.api.resp.tracking import TrackingTable
 from sadik.client.replies import ErrorReply
 from sadik.commands.executor import Executor
@@ -47,9 +48,6 @@ from sadik.features.access.rights import OPERATOR, Right, User
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import resp
 from sadik.settings import Address
-
-if TYPE_CHECKING:
-    pass
 
 _TICK_S: Final = 1.0
 _ASK_MS: Final = 1000
@@ -129,6 +127,7 @@ class RespServer:
             node.readiness,
             node.store,
             node.waking,
+            node.load,
             self.executor,
             self.pubsub,
             instruments,
@@ -147,12 +146,13 @@ class RespServer:
         self.pubsub.is_first = self.events.endings.note
         node.settings.on_change.subscribe(self._on_settings)
         self.cluster = ClusterPort(node.batches, node.buckets, node.exact, clock)
-        self.sentinel = Sentinel(
+        self.sentinel: Sentinel = Sentinel(
             node.batches,
             node.buckets,
             node.peers.limits,
             node.readiness,
             node.routing,
+            lambda: node.takeover.impaired(),
             config,
             clock,
             self._connections,
@@ -176,6 +176,10 @@ class RespServer:
         bound = await self._listen(lambda: RespConnection(self), self.limits.listen)
         self._ticker = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
         self._facts.resp_port = bound.port
+        if self.limits.sentinel is not None:
+            self.sentinel.port = (
+                await self._listen(lambda: SentinelConnection(self), self.limits.sentinel)
+            ).port
         if not self._has_shared_port:
             self.sentinel.open(bound.port)
         return bound
@@ -184,16 +188,18 @@ class RespServer:
         """Listen for clients of Redis Cluster, like ``start``. ``ClusterPort.announce`` must follow."""
         return await self._listen(lambda: ClusterConnection(self, self.cluster, self._clock), address)
 
-    async def _listen(self, factory: Callable[[], RespConnection], address: Address) -> Address:
+    async def _listen(self, factory: Factory, address: Address) -> Address:
         listener = await listen(
             factory, address, self._certificates, _TLS_REQUIRED, ipv6_only=self._ipv6_only(address)
         )
+        listener.is_shedding = self.node.load.is_shedding
         self._listeners.append(listener)
         return listener.address
 
     async def share(self, port: SharedPort) -> None:
         """Listen on the port that all processes of the node share, too. Raises OSError."""
         self._listeners.append(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED))
+        self._listeners[-1].is_shedding = self.node.load.is_shedding
         await self._listeners[-1].share(port)
         self._facts.resp_port = port.address.port
         self.sentinel.open(port.address.port)
@@ -245,17 +251,20 @@ class RespServer:
         """The queue of client buffers with input. Each connection attaches its buffer to it."""
         return self.batcher.window.ready_queue
 
-    def on_open(self, connection: RespConnection) -> None:
-        """Give a new connection its session, or refuse it beyond ``connections_max``."""
+    def new_session(self, transport: asyncio.Transport) -> Session:
         node, now_ms = self.node, self._clock.wall_ms()
         self._last_id = next_id(self._last_id, node.id, node.members.present(), now_ms)
-        session = Session(
+        return Session(
             id=self._last_id,
-            address=_address_text(connection.transport.get_extra_info("peername")),
-            local_address=_address_text(connection.transport.get_extra_info("sockname")),
+            address=_address_text(transport.get_extra_info("peername")),
+            local_address=_address_text(transport.get_extra_info("sockname")),
             created_ms=now_ms,
             authenticated=not self.logins.wanted,
         )
+
+    def on_open(self, connection: RespConnection) -> None:
+        """Give a new connection its session, or refuse it beyond ``connections_max``."""
+        session = self.new_session(connection.transport)
         connection.begin(session)
         self._connections[session.id] = connection
         self.instruments.accepted.value += 1
@@ -273,22 +282,22 @@ class RespServer:
         if self.node.waking.is_holding():
             connection.give_up()
 
-    def drop_if_timed_out(self, session: Session, begun_ns: int) -> bool:
+    def drop_if_timed_out(self, session: Session, begun_ns: int, is_queued: bool = False) -> bool:
         """Drop the input of a client that has timed out on its request from ``begun_ns``; True if it has."""
         connection = self._connections.get(session.id)
         if connection is None:
-            return session.is_lost and self.node.batches.has_others
-        if self._has_timed_out(connection, begun_ns):
+            return session.is_lost and (is_queued or self.node.batches.has_others)
+        if self._has_timed_out(connection, begun_ns, is_queued):
             connection.give_up()
         return connection.has_given_up
 
-    def _has_timed_out(self, connection: RespConnection, begun_ns: int) -> bool:
+    def _has_timed_out(self, connection: RespConnection, begun_ns: int, is_queued: bool) -> bool:
         """Distinguish a timeout from the half-close that directly follows a client's last input."""
-        waking = self.node.waking
+        node = self.node
         # A multiplexing client sends until it times out, so recent input proves nothing after a fault.
-        is_disturbed = waking.has_paused_since(begun_ns) or self.node.takeover.has_changed_since(begun_ns)
+        is_disturbed = node.waking.has_paused_since(begun_ns) or node.takeover.has_changed_since(begun_ns)
         since_ns = begun_ns if is_disturbed else max(begun_ns, connection.input_ns)
-        return waking.is_timeout(connection.eof_ns - since_ns)
+        return node.waking.is_timeout(connection.eof_ns - since_ns, is_queued)
 
     def on_close(self, connection: RespConnection) -> None:
         """Forget a connection."""

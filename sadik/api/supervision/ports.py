@@ -54,6 +54,8 @@ class Ports:
             self.probe = self._take(config.http.probe, "--probe", held) if config.http.probe else None
             if config.peer.scheme == TCP:
                 self._take(config.peer, "--peer", tried)
+            if config.resp.sentinel is not None:
+                self._take(config.resp.sentinel, "--resp-sentinel", tried)
             self.cluster = self._try_cluster(tried)
             for number in range(1, count + 1):
                 for address in self._own_addresses(number):
@@ -93,6 +95,7 @@ class Ports:
         return replace(
             own,
             node_id=NodeId(node),
+            resp=replace(own.resp, sentinel=None, sentinel_password=None),
             host_label=config.host_label or node,
             data_directory=directory_of(config.data_directory, number),
             peer=self._process_address(config.peer, number, _PEER),

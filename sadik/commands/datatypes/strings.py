@@ -31,8 +31,11 @@ from sadik.commands.keyspace.expiry import UNITS, change_expiry, getex_expiry, p
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Joined, Reply
 from sadik.node.data.records import Record
+from sadik.node.load import describe_key
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
+_COSTLY_BYTES: Final = 512 * 1024
+"""The doctor names a longer string that is changed in place."""
 _COMPARISONS: Final = (b"IFEQ", b"IFNE")
 _CONDITIONS: Final = frozenset({b"NX", b"XX", *_COMPARISONS})
 _TIMES: Final = frozenset({*UNITS, b"KEEPTTL"})
@@ -237,6 +240,9 @@ def setrange(call: Call) -> Reply:
 def rewrite(call: Call, payload: bytes) -> Reply:
     """Replace the payload, keep expiry and metadata, and answer the new length."""
     check_string_bytes(call, len(payload))
+    if len(payload) > _COSTLY_BYTES:
+        place = describe_key(call.session.bucket, call.record.key)
+        call.server.node.load.note("rewrite", f"all {len(payload) >> 10} KiB of {place}")
     call.record.rewrite(payload, default_expiry_ms(call))
     return len(payload)
 

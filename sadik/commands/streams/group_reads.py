@@ -5,7 +5,7 @@ This module is compiled (``group_reads.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command, Partial
 from sadik.commands.datatypes.whole_collections import PART_BYTES, PART_ELEMENTS
 from sadik.commands.keyspace.copying import reply_to
+from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError
 from sadik.commands.streams.consumer_group import ConsumerGroup, require_group
 from sadik.commands.streams.entries import (
@@ -128,8 +129,45 @@ def _join(replies: Sequence[Any]) -> Reply:
 
 
 async def wait_for_entries(call: Call) -> Reply:
-    """XREADGROUP that waits, or whose streams have several coordinators."""
-    wanted = parse_read(call.arguments, True)
+    """XREADGROUP that waits, or whose streams have several coordinators.
+
+    A consumer of many streams keeps their watches between its calls, and skips those that have not fired.
+    """
+    wanted, waiting = parse_read(call.arguments, True), call.server.waiting
+    bucket, name, streams = call.session.bucket, GROUPS + wanted.group, wanted.after
+    places = {key: Watched(bucket, key, typed.STREAM, name) for key, _ in streams}
+    block_ms = wanted.block_ms if call.pipeline.may_wait else None
+    if block_ms is not None and not call.job.has_tried and all(text == b">" for _, text in streams):
+        streams = [one for one in streams if not waiting.is_kept(places[one[0]], wanted.consumer)]
+    found = [] if call.job.has_tried else await _read_streams(call, wanted, streams)
+    if found or block_ms is None:
+        return by_key(call, found)
+    if not call.job.has_tried and not call.session.has_ended:
+        waiting.keep([places[key] for key, _ in streams], wanted.consumer)
+    woken = await waiting.first(
+        call.session,
+        list(places.values()),
+        block_ms / 1000,
+        lambda key: _read_streams(call, wanted, [(key, b">")]),
+        True,
+    )
+    if woken is None and len(streams) < len(wanted.after) and not call.session.has_ended:
+        # The news of a skipped stream may still be on its way.
+        return by_key(call, await _read_streams(call, wanted, wanted.after))
+    return by_key(call, list(woken[1]) if woken else [])
+
+
+async def _read_streams(
+    call: Call, wanted: StreamRead, streams: Sequence[tuple[bytes, bytes]]
+) -> list[tuple[bytes, Reply]]:
+    """Read some streams with one command for each coordinator."""
+    bucket, group_of = call.server.node.buckets.get(call.session.bucket), call.replication.step_group
+    parts: dict[Hashable, list[tuple[bytes, bytes]]] = {}
+    for key, text in streams:
+        # The parts of a part are single streams, in case the coordinators keep changing.
+        parts.setdefault(key if call.pipeline.is_part else group_of(bucket, key), []).append((key, text))
+    if len(parts) > 1:
+        await _check_groups(call, wanted.group, streams)
     words = [
         b"XREADGROUP",
         b"GROUP",
@@ -139,39 +177,27 @@ async def wait_for_entries(call: Call) -> Reply:
         b"%d" % (wanted.count_max or 0),
     ]
     words += [b"NOACK"] * wanted.no_ack
-
-    async def attempt(key: bytes, text: bytes = b">") -> list[tuple[bytes, Reply]]:
-        reply = await reply_to(call, *words, b"STREAMS", key, text)
-        return list(reply.items()) if isinstance(reply, dict) else []
-
-    found: list[tuple[bytes, Reply]] = []
-    if not call.job.has_tried:
-        await _check_groups(call, wanted)
-        try:
-            for key, text in wanted.after:
-                if size_of(found) < _REPLY_BYTES:
-                    found += await attempt(key, text)
-        except SadikError:
-            # The entries of the earlier streams are delivered, so the client must get them.
-            if not any(entries for _, entries in found):
-                raise
-    if not found and wanted.block_ms is not None and call.pipeline.may_wait:
-        bucket, name = call.session.bucket, GROUPS + wanted.group
-        places = [Watched(bucket, key, typed.STREAM, name) for key in dict(wanted.after)]
-        woken = await call.server.waiting.first(call.session, places, wanted.block_ms / 1000, attempt, True)
-        found += woken[1] if woken else ()
-    return by_key(call, found)
-
-
-async def _check_groups(call: Call, wanted: StreamRead) -> None:
-    """Raise the error of any stream before the first one delivers entries."""
-    for key, text in wanted.after:
-        try:
-            await reply_to(call, b"XPENDING", key, wanted.group, b"-", b"+", b"0")
-        except CommandError as failure:
-            if str(failure).startswith("NOGROUP"):
-                raise CommandError(f"{failure}{_NOGROUP_SUFFIX}") from None
+    found: dict[bytes, Reply] = {}
+    try:
+        for part in parts.values():
+            if size_of(list(found.values())) < _REPLY_BYTES:
+                keys, texts = zip(*part, strict=True)
+                reply = await reply_to(call, *words, b"STREAMS", *keys, *texts)
+                found |= reply if isinstance(reply, dict) else {}
+    except SadikError:
+        # The entries of the earlier streams are delivered, so the client must get them.
+        if not any(found.values()):
             raise
+    return [(key, found[key]) for key in dict(streams) if key in found]
+
+
+async def _check_groups(call: Call, group: bytes, streams: Sequence[tuple[bytes, bytes]]) -> None:
+    """Raise the error of any stream before the first one delivers entries."""
+    executor, session = call.server.executor, uncounted(call.session.for_parts())
+    jobs = [executor.admit(session, [b"XPENDING", key, group, b"-", b"+", b"0"]) for key, _ in streams]
+    for (_, text), reply in zip(streams, await executor.run_jobs(session, jobs), strict=True):
+        if isinstance(reply, Failure):
+            raise CommandError(reply.value + _NOGROUP_SUFFIX * reply.value.startswith("NOGROUP"))
         _parse_after(text)
 
 

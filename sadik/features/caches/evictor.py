@@ -100,6 +100,7 @@ class _CacheState:
     paused_ns: int = 0
     pressed_until_ns: int = 0
     written: int = 0
+    key_count: int = 0
     room: float = math.inf
     excludes: bool = False
     nominated: set[bytes] = field(default_factory=set)
@@ -132,6 +133,10 @@ class Evictor(BackgroundWorker):
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
+        # The caches that a step looks at. Once a second these are all of them.
+        self._active: dict[bytes, _CacheState] = {}
+        self._has_changed = True
+        self._key_count = 0
         self._settling: asyncio.Task[None] | None = None
         self._second = self._told_at = 0
         self._uses = UseReporter(self._buckets.caches, lambda: core.batches.view, self._replicas.tell)
@@ -158,6 +163,7 @@ class Evictor(BackgroundWorker):
         task.add_done_callback(self._tasks.pop)
 
     def _on_caches(self) -> None:
+        self._has_changed = True
         if self._is_started and self._buckets.caches:
             super().start()
         self._wake.set()
@@ -170,6 +176,7 @@ class Evictor(BackgroundWorker):
         if writes:
             self._wake.set()
             if not self._store.changes.is_evicting and (cache := self._caches.get(bucket.name)) is not None:
+                self._active[bucket.name] = cache
                 cache.written += len(memoryview(digests)) // DIGEST_BYTES
                 if not bucket.is_braked:
                     self._brake(cache)
@@ -194,20 +201,22 @@ class Evictor(BackgroundWorker):
 
     async def _step(self) -> None:
         replicas, engine = self._replicas, self._store.engine
-        self._follow_buckets()
-        self._recency.fit(sum([engine.count(cache.bucket.space) for cache in self._caches.values()]))
         # All nodes settle at the full second, so they share the work of it.
         before, self._second = self._second, self._clock.wall_ms() // 1000
-        if is_due := before != self._second:
+        if (is_due := before != self._second) or self._has_changed:
+            self._follow_buckets()
+        for cache in self._active.values():
+            counted, cache.key_count = cache.key_count, engine.count(cache.bucket.space)
+            self._key_count += cache.key_count - counted
+        self._recency.fit(self._key_count)
+        if is_due:
             self._recency.tick()
             self._tombstones.give_up_overdue()
         if self._told_at != self._recency.now:
             self._told_at = self._recency.now
             self._uses.tell()
         is_urgent = False
-        policies = [policy_of(cache.bucket.properties) for cache in self._caches.values()]
-        self._recency.keeps_frequent = any(one.endswith("lfu") for one in policies)
-        for name, cache in self._caches.items():
+        for name, cache in list(self._active.items()):
             self._fit_memory(cache, is_due=is_due)
             self._compute_share(cache)
             cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
@@ -216,10 +225,13 @@ class Evictor(BackgroundWorker):
             cache.written = 0
             self._brake(cache)
             is_urgent |= self._tombstones.leaving_bytes[name] > _SETTLE_AT * cache.share
+            if not self._needs_eviction(cache):
+                del self._active[name]
         if self._settling is not None and not self._settling.done():
             return
-        may_settle = replicas.are_all_replicas_up or any(cache.excludes for cache in self._caches.values())
-        tries_again = is_due and replicas.has_failed and may_settle
+        tries_again = is_due and replicas.has_failed
+        if tries_again and not replicas.are_all_replicas_up:
+            tries_again = any(cache.excludes for cache in self._caches.values())
         if tries_again or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
             self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
             self._settling.add_done_callback(lambda task: self._wake.set())
@@ -231,7 +243,18 @@ class Evictor(BackgroundWorker):
                 hand = ClockHand(self._store.engine, self._recency, buckets[name], self._core.entropy)
                 self._caches[name] = _CacheState(buckets[name], hand)
             else:
+                self._key_count -= self._caches[name].key_count
                 self._pauses.brake(self._caches.pop(name).bucket, is_on=False)
+        self._active, self._has_changed = dict(self._caches), False
+        self._recency.keeps_frequent = any(
+            policy_of(one.properties).endswith("lfu") for one in buckets.values()
+        )
+
+    def _needs_eviction(self, cache: _CacheState) -> bool:
+        """False for a cache in which nothing happens until its next write."""
+        is_pressed = self._clock.monotonic_ns() < cache.pressed_until_ns
+        is_settling = self._tombstones.leaving_bytes[cache.bucket.name] > 0
+        return is_pressed or is_settling or self._replicas.bytes_of(cache.bucket) > cache.share
 
     def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
         """Stop the growth of a cache before the node's memory is full."""

@@ -149,6 +149,10 @@ class ElementReader:
     def __call__(self, low: bytes) -> tuple[bytes, bytes] | None:
         return self._cache._read_element(self._digest[:8], low)
 
+    def expect(self, lows: list[bytes]) -> None:
+        if self._cache.on_bulk_read is not None:
+            self._cache.on_bulk_read(self._digest[:8], lows)
+
 
 class CollectionCache(WriteObserver):
     """Keeps whole collections in memory, within a limit of bytes.
@@ -161,6 +165,8 @@ class CollectionCache(WriteObserver):
     Attributes:
         bytes_used: The memory of small collections, and of long names and values.
         disk_reads: The elements that commands have read from the engine.
+        on_bulk_read: Gets the two halves of many elements' digests before they are read. It may raise.
+        keep_alive: Called during a long read, so that peers do not take this node for dead.
     """
 
     def __init__(
@@ -186,6 +192,8 @@ class CollectionCache(WriteObserver):
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
         self._large: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
+        self.on_bulk_read: Callable[[bytes, list[bytes]], None] | None = None
+        self.keep_alive: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -426,6 +434,8 @@ class CollectionCache(WriteObserver):
 
     def _read_element(self, half: bytes, low: bytes) -> tuple[bytes, bytes] | None:
         self.disk_reads += 1
+        if not self.disk_reads % 256:
+            self.keep_alive()
         for entry in self._engine.entries(half + low):
             if entry.value is not None:
                 return entry.name, entry.value

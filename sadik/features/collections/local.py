@@ -24,6 +24,7 @@ class LocalCollections(Feature):
             store.buckets.hasher,
             store.memory,
         )
+        self.cache.keep_alive = node.peers.keep_alive
         self.loans = Loans(node.clock.monotonic_ns, 2 * limits.request_timeout_ms)
         self.marks = WatchMarks(store.changes, self.cache, store.actor)
         store.set_observer(self.cache)

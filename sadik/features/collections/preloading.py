@@ -30,6 +30,11 @@ class Preloader(BackgroundWorker):
     def __init__(self, store: Store, cache: CollectionCache, reader: CollectionReader) -> None:
         super().__init__("preloading")
         self._store, self._cache, self._reader = store, cache, reader
+        self._is_warm = True
+
+    def is_warm(self) -> bool:
+        """False while requests would wait for a collection that is being loaded."""
+        return self._is_warm or self.status.errors > 0
 
     async def _run(self) -> None:
         store, memory = self._store, self._store.memory
@@ -41,8 +46,9 @@ class Preloader(BackgroundWorker):
                 needed = memory.used_bytes + max(0, ORDER_BYTES * records - memory.reserved_bytes)
                 is_tight = needed > _MEMORY_SHARE * memory.bytes_max > 0
                 if records >= _RECORDS_MIN and half not in tried_ns and not is_tight:
-                    tried_ns[half] = now_ns
+                    tried_ns[half], self._is_warm = now_ns, False
                     await self._load(half + bytes(8))
+            self._is_warm = True
             await asyncio.sleep(_PAUSE_S)
 
     async def _load(self, digest: bytes) -> None:

@@ -50,6 +50,7 @@ log = logging.getLogger("sadik.coordinator")
 
 _PART_ELEMENTS: Final = 32
 """A part has about this many elements. If a part differs, the fingerprints of its elements are sent."""
+_STEP_ELEMENTS: Final = 128
 _BITS_MAX: Final = 12
 _FINGERPRINTS_MAX: Final = 4096
 _REPLY_BYTES: Final = 4 * 1024 * 1024
@@ -259,6 +260,14 @@ class CollectionReader(Feature):
                 done.set_result(None)
             assert found is not None
             return found
+
+    async def prefetch(self, token: bytes, lows: list[bytes]) -> None:
+        """Bring elements into the page cache, in steps between which other clients run."""
+        for first in range(0, len(lows), _STEP_ELEMENTS):
+            self._store.engine.entries(
+                b"".join([token + low for low in lows[first : first + _STEP_ELEMENTS]])
+            )
+            await asyncio.sleep(0)
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
         """The name and version set of each of these elements that this node knows."""

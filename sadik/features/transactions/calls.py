@@ -34,6 +34,8 @@ from sadik.node.coordinator.writes import (
 from sadik.node.data.items import BucketName
 from sadik.node.quorums.options import RequestOptions
 
+RETURNS_MAX: Final = 2
+"""Commands may cause their own delay, so without a limit they could go back and forth for ever."""
 _CALLS_MAX: Final = 512
 """The most messages with commands under way. Further ones wait, because calls to other nodes are limited."""
 
@@ -71,7 +73,8 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     Attributes:
         is_part: The commands are parts of other commands.
         is_monitored: The replies should bring the calls of scripts along.
-        is_repeated: The receiver has returned these commands before.
+        returns: How often a coordinator has returned these commands.
+        left_ms: The time until their deadline; 0 if they have none, and from earlier versions.
     """
 
     bucket: BucketName
@@ -81,7 +84,8 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     is_part: bool = False
     origin: CallOrigin | None = None
     is_monitored: bool = False
-    is_repeated: bool = False
+    returns: Annotated[int, msgspec.Meta(ge=0, le=RETURNS_MAX)] = 0
+    left_ms: Annotated[int, msgspec.Meta(ge=0, le=TIMEOUT_MS_MAX)] = 0
 
 
 class CallsRequest(Packed, array_like=True, frozen=True):

@@ -524,8 +524,9 @@ class BucketRegistry:
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
         _set_indexed(self.with_generation, bucket, belongs=bool(bucket.generation or bucket.staged.stamp))
         _set_indexed(self.with_one, bucket, belongs=properties.updates == "one")
+        was_cache = bucket.name in self.caches
         _set_indexed(self.caches, bucket, belongs=bool(properties.evict))
-        if bucket.name in self.caches:
+        if was_cache or properties.evict:
             self.on_caches()
         self.update_pause(bucket)
 

@@ -78,9 +78,12 @@ class Waking:
         self._detect_pause()
         return begun_ns < self._probed_ns
 
-    def is_timeout(self, waited_ns: int) -> bool:
-        """Whether a client that has closed after waiting this long may have retried at another node."""
-        return waited_ns > STALL_NS and not self._batches.is_alone
+    def is_timeout(self, waited_ns: int, is_queued: bool = False) -> bool:
+        """True if a client that has closed after waiting this long has given up on its request.
+
+        A lone node drops only queued requests, because its clients cannot have retried at another node.
+        """
+        return waited_ns > STALL_NS and (is_queued or not self._batches.is_alone)
 
     def probe(self) -> None:
         """Treat each peer's forwarded requests as stale until it has answered a new call."""

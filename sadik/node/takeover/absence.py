@@ -10,6 +10,7 @@ from typing import Final
 
 STARTS: Final = "it is catching up after startup"
 SUSPECTED: Final = "it did not respond to another node"
+SLOW: Final = "it is much slower than its peers"
 OVERLOADED: Final = "too many of its requests wait for other nodes"
 
 _FIRST_PATIENCES: Final = 10

@@ -48,6 +48,7 @@ class ToldView(Packed, frozen=True):
         site_epochs: Each node's epoch in the scope of its own site (``scopes.py``). None from version 0.4.0.
         site_order: That of the sender's site.
         is_starting: The sender has not returned in the scope of its site since its start.
+        is_busy: ``LoadMonitor.is_busy``.
     """
 
     terms: Terms
@@ -63,3 +64,4 @@ class ToldView(Packed, frozen=True):
     site_epochs: dict[NodeId, Unsigned] | None = None
     site_order: SiteOrder = (0, ())
     is_starting: bool = False
+    is_busy: bool = False

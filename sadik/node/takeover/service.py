@@ -30,8 +30,9 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
 from sadik.node.coordinator.waking import TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
+from sadik.node.load import LoadMonitor
 from sadik.node.repair.hints import HintStore
-from sadik.node.takeover.absence import OVERLOADED, SUSPECTED
+from sadik.node.takeover.absence import OVERLOADED, SLOW, SUSPECTED
 from sadik.node.takeover.agreement import Change, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
@@ -70,6 +71,7 @@ class Takeover:
     Attributes:
         is_silent: ``Links.is_silent``.
         is_complete: Tells whether this node has no known loss of data.
+        is_warm: Tells whether it has loaded what requests need. Until then it does not take its keys back.
         on_health: Gets the nodes that should not coordinate, and those that were suspected just now.
     """
 
@@ -85,17 +87,19 @@ class Takeover:
         peers: Peers,
         links: Links,
         waking: Waking,
+        load: LoadMonitor,
         is_complete: Callable[[], bool],
         stored: Mapping[str, bytes],
         store: Callable[[str, bytes], None],
     ) -> None:
         self.is_silent = links.is_silent
         self.is_complete = is_complete
+        self.is_warm: Callable[[], bool] = lambda: True
         self._batches, self._buckets, self._hints = batches, buckets, hints
         self._members, self._peers, self._links, self._store = members, peers, links, store
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
-        self._backdating = backdating
+        self._backdating, self._load, self._is_slow = backdating, load, False
         self._loop, self._waking = asyncio.get_running_loop(), waking
         self._view = view = batches.view
         self._modes: dict[bytes, Mode] = {}
@@ -166,6 +170,11 @@ class Takeover:
                 reasons[node] = (answer or "it is not responding") if is_up else "it is down"
         return reasons
 
+    def impaired(self) -> set[NodeId]:
+        """The demoted nodes that are slow, silent or without some link. The others only wait to return."""
+        unlinked = {node for link in self._agreement.choice.topology.broken for node in link}
+        return {node for node, reason in self.reasons().items() if reason == SLOW or node in unlinked}
+
     def hold(self, resume: Callable[[], None], deadline_ns: int, node: NodeId | None = None) -> None:
         """Call ``resume`` after a change of the routes, an answer of a silent ``node``, or the deadline."""
         self._held.append(_Held(resume, deadline_ns, node))
@@ -201,11 +210,26 @@ class Takeover:
         self._ticked_ns = now_ns
         overdue = self._links.find_overdue(now_ns)
         is_anyone_out = any(one.agreement.choice.passed_over or one.is_passed_over for one in self._scopes)
-        if is_anyone_out or overdue or self._overdue or not self._is_settled or self._batches.overload():
+        self._compare_speed()
+        has_news = (
+            self._is_slow
+            or self._batches.overload()
+            or (self._told and self._told.is_busy) != self._load.is_busy
+        )
+        if is_anyone_out or overdue or self._overdue or not self._is_settled or has_news:
             self._overdue = overdue
             self._update()
         if self._overdue:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
+
+    def _compare_speed(self) -> None:
+        """A starved node is slow if most of its peers keep up. So a busy cluster demotes nobody."""
+        load = self._load
+        self._is_slow = load.is_starved and (
+            self._is_slow or 2 * len(load.busy_peers) < len(self._agreement.told)
+        )
+        if self._is_slow:
+            load.note("slow_node")
 
     def _note_stall(self, now_ns: int) -> None:
         """Note that the next tick is late, because this process has stood still."""
@@ -305,6 +329,7 @@ class Takeover:
         for scope in self._scopes:
             scope.confirm_if_agreed(now)
         told = self._agreement.told
+        self._load.busy_peers = [node for node, one in told.items() if one.is_busy]
         self._batches.touched.follow(
             [one for one in told if all(it.agrees(one) for it in self._scopes)], told
         )
@@ -337,7 +362,7 @@ class Takeover:
             is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
             is_sure=now_ns - self._woke_ns > self._timeout_ns,
             own_reason=self._own_reason,
-            is_behind=is_hinted or not self.is_complete(),
+            is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
             is_refilling=self._is_refilling,
             degraded=self._degraded(),
             is_mixed=self.has_earlier_version,
@@ -359,6 +384,7 @@ class Takeover:
                 text = "is demoted" if terms.is_passed_over(node) else "coordinates its keys again"
                 log.info("node %s %s%s", node, text, where, extra={"subject": f"role of {node}{where}"})
         if scope.is_passed_over and not before.is_passed_over(self._me):
+            self._load.demotions.value += not is_site
             scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
 
     def _doubt(self, scope: Scope, is_told: bool) -> None:
@@ -393,7 +419,7 @@ class Takeover:
     @property
     def _own_reason(self) -> str:
         """The reason why this node should step aside, or ``""``."""
-        return self._health.reason or (OVERLOADED if self._batches.overload() else "")
+        return self._health.reason or (OVERLOADED if self._batches.overload() else SLOW * self._is_slow)
 
     @property
     def _is_degraded(self) -> bool:
@@ -427,6 +453,7 @@ class Takeover:
             site_epochs=site.agreement.terms.epochs,
             site_order=site.order,
             is_starting=site.is_starting,
+            is_busy=self._load.is_busy,
         )
         if told != self._told:
             self._told = told

@@ -26,6 +26,7 @@ _PROCESSES: Final = (*[()] * 16, (2, 1, 1), (1, 1, 3), (1, 2, 2))
 _SITES: Final = (*[0] * 8, 2, 3)
 _ACROSS_SITES: Final = 0.25
 """The share of the trials whose buckets have properties of sites."""
+_BURST_SHARE: Final = 0.25
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
@@ -101,7 +102,19 @@ def draw_trial(seed: int) -> TrialPlan:
         if fault in faults and name not in workloads and rng.random() < 0.6
     ]
     plan = replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
+    plan = _with_overload(random.Random(f"overload {seed}"), plan)
     return plan if shape is None else across_sites(of_sites, plan)
+
+
+def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """Add bursts to some trials, and a node that lacks CPU time to some of these."""
+    if rng.random() >= _BURST_SHARE:
+        return plan
+    *episodes, last = plan.episodes
+    if rng.random() < 0.3 and last.acts[0].kind != "copy_back":
+        last = replace(last, acts=(*last.acts, Act("cpu_quota", 0.1, rng.getrandbits(30))))
+    buckets = plan.buckets + draw_buckets(rng, ["bursts"], "burst")
+    return replace(plan, episodes=(*episodes, last), buckets=buckets)
 
 
 def is_across_sites(seed: int) -> bool:

@@ -168,6 +168,17 @@ class Faults:
                 self._machines.pause(name, False)
         return bool(name)
 
+    async def cpu_quota(self, rng: random.Random) -> bool:
+        """Let a node run for 20 ms of every 100, like a container at its CPU quota."""
+        if name := self._victim(rng):
+            async with self._holding(name):
+                for _ in range(rng.randint(15, 35)):
+                    self._machines.pause(name, True)
+                    await asyncio.sleep(0.08)
+                    self._machines.pause(name, False)
+                    await asyncio.sleep(0.02)
+        return bool(name)
+
     async def power_cut(self, rng: random.Random, target: str = "") -> bool:
         """Cut the power of a node."""
         name = target or self._victim(rng)

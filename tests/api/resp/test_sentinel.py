@@ -17,6 +17,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.settings import Address
 from tests.commands.nodes import OK, Caller, Error, Status
 from tests.node.cluster import Cluster, run
+from tests.slow_links.sites import at_distance
 
 NAME = "mymaster"
 HOUR_MS = 3_600_000
@@ -401,5 +402,53 @@ def test_loopback_address_is_not_told_to_clients_of_other_machines() -> None:
         public = {name: RespConfig(listen=Address(name, 0)) for name in ("n2", "n3")}
         async with sentinels(3, resp=public) as one:
             assert await one.masters() == ["n1", "n2", "n2"]
+
+    run(story())
+
+
+def test_short_stall_demotes_the_master_without_a_switch() -> None:
+    async def story(sites) -> None:
+        client, listener = await sites.connect("n2"), await sites.connect("n3")
+        before = await client("SENTINEL", "MASTER", NAME)
+        master = sites.cluster.nodes[fields_of(before)["sadik-node"]]
+        for _ in range(4):
+            master.pause()
+            await listener("SET", "k", "v")
+            await asyncio.sleep(0.7)
+            master.resume()
+            await asyncio.sleep(4)
+        assert master.node.load.demotions.value >= 2
+        assert await client("SENTINEL", "MASTER", NAME) == before
+
+    at_distance(1, story)
+
+
+def test_former_master_closes_its_data_connections() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            client, listener = one.connect("n1"), await one.subscriber("n1")
+            one.lives["n1"].clock.offset_ms = HOUR_MS
+            assert await listener.take(within_s=1) == [switch("n1", "n2")]
+            assert client.transport.is_closing()
+            assert await listener("PING") == ["pong", ""]
+
+    run(story())
+
+
+def test_node_without_a_quorum_keeps_turning_away_hosts_that_ask_for_the_master() -> None:
+    async def story() -> None:
+        async with sentinels(3) as one:
+            await one.masters()
+            first = one.connect("n1")
+            await one.isolate("n1")
+            await one.wait_until(first.transport.is_closing)
+            assert not isinstance(await one.caller("n1")("HELLO", 3), Error)
+            assert await one.address_at("n1") is None
+            await one.wait_until(one.connect("n1").transport.is_closing)
+            assert (await one.caller("n1")("HELLO", 3)).text.startswith("NOQUORUM")
+            await one.heal()
+            await one.pass_s(SETTLE_S)
+            assert not isinstance(await one.caller("n1")("HELLO", 3), Error)
 
     run(story())

@@ -212,3 +212,20 @@ def test_headroom_is_kept_only_before_its_deadline():
                 assert bool(evictor.evicted.total()) == evicts
 
     run(story())
+
+
+def test_a_write_does_not_visit_idle_caches():
+    async def story():
+        async with cache_on(1) as cache:
+            node, visited = cache.one.node("n1"), []
+            await node.bucket_changes.set_properties(b"idle", BucketProperties(evict=True, bytes_max=MIB))
+            await cache.one.pass_s(0.01)
+            compute = node.evictor._compute_share
+            node.evictor._compute_share = lambda one: (visited.append(one.bucket.name), compute(one))
+            for _ in range(20):
+                await load(cache, 1)
+                await cache.one.pass_s(0.005)
+            assert visited.count(BUCKET) >= 20
+            assert visited.count(b"idle") <= 1
+
+    run(story())

@@ -10,11 +10,14 @@ import pytest
 
 from sadik.comms.messages import decoded, encode
 from sadik.config import ClusterConfig
+from sadik.env.clock import SystemClock
 from sadik.env.listeners import Listeners
 from sadik.kernels import batch as columns
+from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.routing import Choice, Mode, Routes
 from sadik.node.coordinator.touched import TouchedKeys
+from sadik.node.load import LoadMonitor
 from sadik.node.quorums.sizes import QuorumSizes
 from sadik.node.takeover.absence import OVERLOADED, STARTS, SUSPECTED
 from sadik.node.takeover.messages import Terms, ToldView
@@ -52,6 +55,7 @@ class Scripted:
             ClusterConfig(),
             **parts,
             peers=self.peers,
+            load=LoadMonitor(SystemClock(), lambda: (0, 0), Registry()),
             is_complete=lambda: True,
             stored={},
             store=self.stored.__setitem__,

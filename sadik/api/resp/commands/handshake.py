@@ -114,7 +114,8 @@ async def hello(call: Call) -> Reply:
         protocol = parse_integer(call.arguments[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    credentials, name = _hello_options(call.arguments[2:])
+    server_of(call).sentinel.check_handshake(session)
+    credentials, name = hello_options(call.arguments[2:])
     if credentials is not None:
         await _authenticate(call, *credentials)
     if not session.authenticated:
@@ -126,10 +127,10 @@ async def hello(call: Call) -> Reply:
     if name is not None:
         session.name = name
     session.protocol = protocol
-    return _greeting(session)
+    return greeting(session)
 
 
-def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
+def hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
     credentials: tuple[bytes, bytes] | None = None
     name: bytes | None = None
     at = 0
@@ -158,7 +159,7 @@ def check_client_name(name: bytes) -> bytes:
     return name
 
 
-def _greeting(session: Session) -> Reply:
+def greeting(session: Session) -> dict[str, Reply]:
     return {
         "server": "redis",
         "version": REDIS_VERSION,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.api.resp.commands.server_side import server_of
-from sadik.api.resp.sentinel import Sentinel, address_for
+from sadik.api.resp.sentinel import NO_MASTER, PORT_USER, Sentinel, address_for
 from sadik.commands.arguments import as_text
 from sadik.commands.call import Call
 from sadik.commands.command import AwaitedHandler, Command, Handler
@@ -24,7 +24,7 @@ _FLAGS: Final = ("noscript", "loading", "stale")
 
 async def _consulted(call: Call) -> Sentinel:
     sentinel = server_of(call).sentinel
-    await sentinel.consult()
+    await sentinel.consult(call.session)
     return sentinel
 
 
@@ -82,7 +82,7 @@ async def master(call: Call) -> Reply:
     name = _name_of(call)
     fields = _master_fields(call, await _consulted(call), name)
     if fields is None:
-        raise CommandError("NOQUORUM this node reaches too few nodes to name a master; ask another node")
+        raise CommandError(NO_MASTER)
     return fields
 
 
@@ -96,11 +96,15 @@ async def sentinels(call: Call) -> Reply:
     """SENTINEL SENTINELS name: the other nodes that take clients. Clients add them to their lists."""
     name, me = _name_of(call), node_of(server_of(call).node.id)
     sentinel = await _consulted(call)
-    return [
-        _instance(call, sentinel.id_of(node), node, candidate.address, "sentinel") | {"sadik-node": node}
+    others = {
+        node: _instance(call, sentinel.id_of(node), node, candidate.address, "sentinel")
+        | {"sadik-node": node}
         for node, candidate in sentinel.candidates(name).items()
         if node != me
-    ]
+    }
+    if call.session.user is PORT_USER:
+        return [one | {"port": str(port)} for node, one in others.items() if (port := sentinel.port_of(node))]
+    return list(others.values())
 
 
 async def check_quorum(call: Call) -> Reply:

@@ -16,7 +16,7 @@ from sadik.sim.laws.workloads.events import Events
 from sadik.sim.laws.workloads.flushes import Flushes
 from sadik.sim.laws.workloads.journals import Journals
 from sadik.sim.laws.workloads.orders import Orders
-from sadik.sim.laws.workloads.queues import ConsumerGroup, NumberedQueue, ReliableQueue
+from sadik.sim.laws.workloads.queues import Bursts, ConsumerGroup, NumberedQueue, ReliableQueue
 from sadik.sim.laws.workloads.rankings import Rankings
 from sadik.sim.laws.workloads.sessions import Sessions
 from sadik.sim.laws.workloads.tenants import Tenants
@@ -25,6 +25,6 @@ from sadik.sim.laws.workloads.workload import Workload
 _ALL: Final[tuple[type[Workload], ...]] = (
     *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
     *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
-    *(Commands, Drafts, Flushes, Journals, Orders),
+    *(Commands, Drafts, Flushes, Journals, Orders, Bursts),
 )
 WORKLOADS: Final = {one.name: one for one in _ALL}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import defaultdict
 from typing import Final
@@ -15,6 +16,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 _WAITING: Final = "{queue}:waiting"
 _ACTIVE: Final = "{queue}:active"
 _JOBS: Final = tuple(f"{{jobs}}:{name}" for name in ("id", "waiting", "numbers", "done", "job:"))
+_BURST_JOBS_MAX: Final = 80
 _SUBMIT: Final = """
 local id = redis.call('incr', KEYS[1])
 redis.call('hset', KEYS[5] .. id, 'data', ARGV[1])
@@ -182,6 +184,28 @@ class NumberedQueue(Queue):
         """A worker may have popped the id of a job whose other writes had not reached its quorum."""
         pops = [one for one in self._completions if one.unknown or (one.done and one.reply[:1] == [number])]
         return Law.ORDER if pops and self.pushes[job].unknown else self.unless_sloppy(Law.KEPT, *pops)
+
+
+class Bursts(NumberedQueue):
+    """Many clients submit jobs at once, also at the start of each fault. Some give up before their turn."""
+
+    name = "bursts"
+    weight = 0
+
+    def threads(self) -> list[Thread]:
+        return [self._burst(), self.repeat(self._work, 1)]
+
+    async def _burst(self) -> None:
+        clients = [self.any_client() for _ in range(self.rng.choice((8, 8, 40)))]
+        for client in clients:
+            client.preferred_node = self.rng.choice(self.nodes[:2])
+        while not self.trial.is_over and len(self.pushes) < _BURST_JOBS_MAX:
+            await self.trial.idle(3)
+            await asyncio.gather(*map(self._submit_soon, clients))
+
+    async def _submit_soon(self, client: Client) -> None:
+        await self.trial.wait(self.rng.expovariate(20))
+        await self._submit(client)
 
 
 class ConsumerGroup(Queue):

@@ -1,0 +1,77 @@
+"""Question: how long do requests for hot keys wait while other clients read keys that are only on disk?
+
+One node holds values of 4 kB, of which the page cache has none but the hot ones. Each cold key is read only
+once, as if the data were many times larger than the page cache. The directory must not be on a tmpfs.
+
+    python -m benchmarks.compare.cold_data [--mebibytes 1024] [--directory DIRECTORY]
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import statistics
+import time
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import redis
+
+from benchmarks.compare.servers import sadik
+
+VALUE = bytes(4096)
+SECONDS = 3
+LOADS = ((0, 1), (1, 1), (8, 1), (1, 100))
+"""The clients of cold keys, and the keys of each request."""
+
+
+def drop_from_page_cache(directory: str) -> None:
+    """Drop the pages of a node's log, except those that the node has read through its maps."""
+    for path in Path(directory).rglob("*.segment"):
+        with path.open("rb") as file:
+            os.fdatasync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def read(port: int, keys: Sequence[int], count: int, pause_s: float = 0) -> list[float]:
+    """The latency of each request, in milliseconds."""
+    latencies, end_s = [], time.monotonic() + SECONDS
+    with redis.Redis(port=port) as client:
+        for first in range(0, len(keys), count):
+            if (begun_s := time.monotonic()) > end_s:
+                break
+            client.mget(keys[first : first + count])
+            latencies.append(1000 * (time.monotonic() - begun_s))
+            time.sleep(pause_s)
+    return latencies
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--mebibytes", type=int, default=1024)
+    parser.add_argument("--directory")
+    options = parser.parse_args()
+    keys = list(range((options.mebibytes << 20) // len(VALUE)))
+    with TemporaryDirectory(dir=options.directory) as directory, sadik(directory, 1) as ((port,), _):
+        with redis.Redis(port=port) as client:
+            for first in range(0, len(keys), 256):
+                client.mset(dict.fromkeys(keys[first : first + 256], VALUE))
+        random.shuffle(keys)
+        print("| cold clients | keys per request | cold keys per second | hot key: median | p99 |")
+        for number, (clients, count) in enumerate(LOADS):
+            drop_from_page_cache(directory)
+            own = keys[number :: len(LOADS)]
+            with ProcessPoolExecutor(max(1, clients)) as pool:
+                cold = [pool.submit(read, port, own[one::clients], count) for one in range(clients)]
+                cuts = statistics.quantiles(read(port, [0] * 5000, 1, 0.002), n=100)
+                rate = sum(len(one.result()) for one in cold) * count / SECONDS
+            print(
+                f"| {clients} | {count} | {rate:,.0f} | {cuts[49]:.1f} ms | {cuts[98]:.1f} ms |", flush=True
+            )
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,104 @@
+"""Admission control for pipelines, before their first stage (``request_queue.py``).
+
+Each bucket has two queues for each coordinator: one for scripts and transactions, and one for other commands.
+So a hot key delays few unrelated requests.
+
+This module is compiled (``entrance.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sadik.commands.job import Job, Pipeline
+from sadik.commands.request_queue import RequestQueue
+from sadik.commands.services import Services
+from sadik.commands.values import NOT_RUN, Failure
+from sadik.config import NodeConfig
+from sadik.ids import NodeId
+
+_WINDOW_BUSY: Final = 24
+_WINDOW_SCRIPTS: Final = 256
+_WINDOW_COMMANDS: Final = 4096
+"""These three count pipelines."""
+_QUEUES_MAX: Final = 1024
+
+
+class Entrance:
+    """The request queues of one executor. ``submit`` takes a pipeline that has left its queue."""
+
+    def __init__(self, server: Services, config: NodeConfig, submit: Callable[[Pipeline], None]) -> None:
+        self._server, self._config, self._submit = server, config, submit
+        self._queues: dict[object, RequestQueue] = {}
+
+    def passes(self, pipeline: Pipeline, job: Job) -> bool:
+        """Admit a pipeline by its next command, or else queue it."""
+        session = pipeline.session
+        # Forwarded commands, parts and the commands of a non-atomic EXEC belong to admitted requests.
+        if (
+            pipeline.is_admitted
+            or pipeline.is_part
+            or session.from_node
+            or (pipeline.is_ordered and session.id)
+        ):
+            return True
+        kind = pipeline.bucket, job.node, job.command.is_script or job.inner is not None
+        queue = self._queues.get(kind)
+        if queue is None:
+            queue = self._queues[kind] = self._new_queue(job.node, kind[2])
+        if queue.is_open():
+            _enter(queue, pipeline)
+            return True
+        pipeline.deadline_ns = pipeline.deadline_ns or self._server.node.batches.deadline_ns(job.options)
+        queue.add(pipeline, pipeline.deadline_ns)
+        return False
+
+    def leave(self, pipeline: Pipeline) -> None:
+        """Take a pipeline out of its window, because it has ended or waits for something else."""
+        queue, pipeline.queue = pipeline.queue, None
+        if queue is not None:
+            queue.leave(pipeline)
+
+    def stop(self) -> None:
+        for queue in self._queues.values():
+            queue.waiting.clear()
+
+    def _new_queue(self, node: NodeId | None, is_for_scripts: bool) -> RequestQueue:
+        if len(self._queues) >= _QUEUES_MAX:
+            self._queues = {kind: queue for kind, queue in self._queues.items() if queue.waiting}
+        window = _WINDOW_SCRIPTS if is_for_scripts else _WINDOW_COMMANDS
+        return RequestQueue(self, self._server.node.load, self._config, node, _WINDOW_BUSY, window)
+
+    # ``QueueOwner``.
+
+    def admit_from(self, queue: RequestQueue) -> None:
+        while (pipeline := queue.take()) is not None:
+            _enter(queue, pipeline)
+            self._submit(pipeline)
+
+    def has_left(self, pipeline: Pipeline, since_ns: int) -> bool:
+        session = pipeline.session
+        return session.has_ended and self._server.drop_if_timed_out(session, pipeline.begun_ns, True)
+
+    def refuse(self, pipeline: Pipeline, reply: Failure) -> None:
+        for job in pipeline.jobs:
+            if job.reply is NOT_RUN:
+                job.finish(reply)
+        self._submit(pipeline)
+
+
+def _enter(queue: RequestQueue, pipeline: Pipeline) -> None:
+    pipeline.queue, pipeline.is_admitted = queue, True
+    queue.enter(pipeline, 1, _written_bytes(pipeline.jobs))
+
+
+def _written_bytes(jobs: list[Job]) -> int:
+    size = 0
+    for job in jobs:
+        if job.inner is not None:
+            size += _written_bytes(job.inner)
+        elif job.writes:
+            for word in job.arguments:
+                size += len(word)
+    return size

@@ -1,0 +1,189 @@
+"""Admission control: a window of requests in flight, and a queue for the others.
+
+The queue is at the client's node, because only that node sees a client leave. While a node is busy and
+answers are late, the window holds as many requests as have completed within the target latency (Little's
+law). So admitted requests stay fast, whatever the offered load.
+
+The queue is FIFO until a waiting client times out. FIFO would then serve only requests that are about to time
+out, so the queue begins to *shed*: the newest go first (adaptive LIFO), and those that have waited a quarter
+of a second are refused. A refusal costs much less than the new connection that follows a timeout.
+
+This module is compiled (``request_queue.pxd``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Any, Final, Protocol
+
+from sadik.commands.error_replies import refusal
+from sadik.commands.values import Failure
+from sadik.config import NodeConfig
+from sadik.env.clock import monotonic_ns
+from sadik.errors import Overloaded
+from sadik.ids import NodeId
+from sadik.node.coordinator.waking import STALL_NS
+from sadik.node.load import LoadMonitor
+
+_CALM_NS: Final = 1_000_000_000
+"""Shedding ends after this time without a refusal."""
+_SHEDDING_MAX_NS: Final = 30_000_000_000
+"""It also ends this long after the last timeout, because the remaining clients may prefer to wait."""
+_QUEUED_SHARE: Final = 0.7
+"""The share of its time that a request may spend in the queue."""
+_OVERLOADED: Final = refusal(
+    Overloaded("the node is overloaded, and the request has waited too long; nothing was done")
+)
+_POLL_S: Final = 0.02
+_STUCK_TARGETS: Final = 5
+"""A request leaves the window after this many target latencies, so that a fault does not block the queue."""
+_LINK_SHARES: Final = 8
+"""About this many windows, also those of other nodes, fill the send queue of one link."""
+
+
+class QueueOwner(Protocol):
+    """Runs or refuses the requests of a queue."""
+
+    def admit_from(self, queue: RequestQueue) -> None:
+        """Call ``take`` soon, because the queue may have a request that can run."""
+
+    def has_left(self, request: Any, since_ns: int, /) -> bool:
+        """True if the client of a request that has waited since then has given up."""
+
+    def refuse(self, request: Any, reply: Failure, /) -> None: ...
+
+
+class RequestQueue:
+    """The window and the queue of one class of requests.
+
+    Args:
+        node: The node that runs the requests; None for this one.
+        busy_count, calm_count: The window beyond the recent completions, with and without congestion.
+
+    Attributes:
+        waiting: The times of arrival and expiry of each waiting request, the oldest first.
+    """
+
+    def __init__(
+        self,
+        owner: QueueOwner,
+        load: LoadMonitor,
+        config: NodeConfig,
+        node: NodeId | None,
+        busy_count: int,
+        calm_count: int,
+    ) -> None:
+        self.waiting: OrderedDict[Any, tuple[int, int]] = OrderedDict()
+        self._load, self._clock, self._node = load, load.clock, node
+        self._busy_count, self._calm_count = busy_count, max(busy_count, calm_count)
+        self._bytes_max = config.peers.peer_queue_bytes_max // _LINK_SHARES
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+        # The start time, count and bytes of each entry in flight, the oldest first.
+        self._flying: dict[Hashable, tuple[int, int, int]] = {}
+        self._count = self._bytes = self._shedding_until_ns = self._timed_out_ns = self._decayed_ns = 0
+        self._completed = 0.0
+        self._is_due = self._is_polling = False
+
+    def is_open(self) -> bool:
+        """True if a new request need not wait."""
+        return not self.waiting and self.has_room()
+
+    def has_room(self) -> bool:
+        if self._count < self._busy_count and self._bytes < self._bytes_max:
+            return True
+        load, now_ns = self._load, monotonic_ns(self._clock)
+        age_ns, target_ns = 0, load.target_ns
+        while self._flying:
+            oldest = next(iter(self._flying))
+            age_ns = now_ns - self._flying[oldest][0]
+            if age_ns < _STUCK_TARGETS * target_ns:
+                break
+            self._remove(oldest)
+        self._decay(now_ns)
+        is_late = age_ns > target_ns or bool(self.waiting)
+        is_congested = is_late and (load.is_busy or self._node in load.busy_peers)
+        window = self._completed + (self._busy_count if is_congested else self._calm_count)
+        return self._count < window and self._bytes < self._bytes_max
+
+    def enter(self, entry: Hashable, count: int, size: int) -> None:
+        """Add ``count`` requests of ``size`` bytes to the window."""
+        self._flying[entry] = monotonic_ns(self._clock), count, size
+        self._count += count
+        self._bytes += size
+
+    def leave(self, entry: Hashable) -> None:
+        if entry in self._flying:
+            self._decay(monotonic_ns(self._clock))
+            self._completed += self._remove(entry)
+        if self.waiting:
+            self.admit_soon()
+
+    def _remove(self, entry: Hashable) -> int:
+        _, count, size = self._flying.pop(entry)
+        self._count -= count
+        self._bytes -= size
+        return count
+
+    def _decay(self, now_ns: int) -> None:
+        """Age the count of completions, so that it covers about one target latency."""
+        elapsed_ns = now_ns - self._decayed_ns
+        if elapsed_ns > 1_000_000:
+            self._completed /= 1 + elapsed_ns / self._load.target_ns
+            self._decayed_ns = now_ns
+
+    def add(self, request: Hashable, deadline_ns: int) -> None:
+        """Queue a request. One that waits already keeps its place."""
+        now_ns = monotonic_ns(self._clock)
+        self.waiting.setdefault(request, (now_ns, now_ns + int(_QUEUED_SHARE * (deadline_ns - now_ns))))
+        if not self._is_polling:
+            self._is_polling = True
+            self._loop.call_later(_POLL_S, self._poll)
+
+    def take(self) -> Any:
+        """Remove the next request that may run; None if there is none, or no room."""
+        now_ns = monotonic_ns(self._clock)
+        while self.waiting:
+            if self.shed(next(iter(self.waiting)), now_ns):
+                continue
+            if not self.has_room():
+                break
+            request = next(reversed(self.waiting) if now_ns < self._shedding_until_ns else iter(self.waiting))
+            if not self.shed(request, now_ns):
+                self._load.note_queueing(now_ns - self.waiting.pop(request)[0])
+                return request
+        return None
+
+    def shed(self, request: Hashable, now_ns: int) -> bool:
+        """Refuse a waiting request if its client has left, or its time is over. Returns whether it did."""
+        since_ns, expiry_ns = self.waiting[request]
+        is_old = now_ns - since_ns >= STALL_NS
+        is_over = now_ns >= expiry_ns or self._owner.has_left(request, since_ns)
+        if not (is_over or (is_old and now_ns < self._shedding_until_ns)):
+            return False
+        if is_old:
+            self._timed_out_ns = now_ns if is_over else self._timed_out_ns
+            self._shedding_until_ns = min(now_ns + _CALM_NS, self._timed_out_ns + _SHEDDING_MAX_NS)
+            self._load.note("overload")
+        del self.waiting[request]
+        self._load.note_shed()
+        self._owner.refuse(request, _OVERLOADED)
+        return True
+
+    def admit_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self._admit_due)
+
+    def _admit_due(self) -> None:
+        self._is_due = False
+        if self.waiting:
+            self._owner.admit_from(self)
+
+    def _poll(self) -> None:
+        self._is_polling = bool(self.waiting)
+        if self._is_polling:
+            self._loop.call_later(_POLL_S, self._poll)
+            self._owner.admit_from(self)

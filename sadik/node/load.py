@@ -1,0 +1,122 @@
+"""Measures the load of this process, and remembers its recent bottlenecks for ``sadik doctor``.
+
+A late tick shows event loop lag. The CPU time since the last tick tells why: either the node had too much
+work, or it did not run, because of a CPU quota or a disk.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Final, Literal
+from urllib.parse import quote
+
+from sadik.env.clock import Clock
+from sadik.ids import NodeId
+from sadik.metrics.instruments import SECONDS
+from sadik.metrics.registry import Registry
+from sadik.node.coordinator.waking import STALL_NS, TICK_NS
+
+Bottleneck = Literal["overload", "hot_key", "large_command", "rewrite", "cold_disk", "slow_node"]
+
+_TARGET_NS: Final = 100_000_000
+_BUSY_LAG_NS: Final = 8_000_000
+"""A greater moving average of the lag makes a node busy."""
+_BUSY_NS: Final = 3_000_000_000
+_STARVED_LAG_NS: Final = 20_000_000
+_STARVED_CPU_SHARE: Final = 0.35
+_TICKS_KEPT: Final = 32
+_RECENT_NS: Final = 60_000_000_000
+_COLD_FAULTS: Final = 500
+"""With more major page faults in the kept ticks, the disk is a bottleneck."""
+_NAME_BYTES_MAX: Final = 100
+
+
+class LoadMonitor:
+    """The load of one process.
+
+    Args:
+        usage: Gives the CPU time in nanoseconds and the major page faults of the event loop's thread.
+
+    Attributes:
+        is_busy: Requests have lately waited for the event loop or for each other.
+        is_starved: The process has been kept from running in most recent ticks.
+        busy_peers: The peers that report ``is_busy``.
+        target_ns: The latency at which a busy node admits no further requests.
+    """
+
+    def __init__(self, clock: Clock, usage: Callable[[], tuple[int, int]], registry: Registry) -> None:
+        self.clock, self._usage = clock, usage
+        self.is_busy = self.is_starved = False
+        self.busy_peers: Collection[NodeId] = ()
+        self.target_ns = _TARGET_NS
+        self._last: tuple[int, int, int] | None = None
+        self._lag_ns = self._busy_until_ns = self._shed_until_ns = 0
+        self._starved: deque[bool] = deque(maxlen=_TICKS_KEPT)
+        self._faults: deque[int] = deque(maxlen=_TICKS_KEPT)
+        self._bottlenecks: dict[str, tuple[int, str]] = {}
+        self._lag_seconds = registry.histogram(
+            "sadik_loop_lag_seconds", "Event loop lag, sampled every 50 ms. Stalls show here.", SECONDS
+        ).child
+        self._major_faults = registry.counter(
+            "sadik_major_page_faults_total", "Page faults in which the event loop waited for the disk."
+        ).child
+        self._queue_seconds = registry.histogram(
+            "sadik_queue_seconds", "Queueing time of the requests that were not admitted at once.", SECONDS
+        ).child
+        self._shed = registry.counter(
+            "sadik_shed_requests_total",
+            "Waiting requests that were dropped, because their client had left or their time was over.",
+        ).child
+        self.demotions = registry.counter(
+            "sadik_demotions_total", "Times that this node was demoted since its start."
+        ).child
+
+    def on_tick(self, now_ns: int, link_allowance_ns: int) -> None:
+        cpu_ns, faults = self._usage()
+        then_ns, cpu_before_ns, faults_before = self._last or (now_ns, cpu_ns, faults)
+        self._last, lag_ns = (now_ns, cpu_ns, faults), max(0, now_ns - then_ns - TICK_NS)
+        self._lag_seconds.observe(lag_ns / 1e9)
+        self._lag_ns += (min(lag_ns, STALL_NS) - self._lag_ns) // 8
+        if self._lag_ns > _BUSY_LAG_NS:
+            self._busy_until_ns = now_ns + _BUSY_NS
+        self.is_busy = now_ns < self._busy_until_ns
+        # The round trips of busy nodes include queueing, which must not raise the target.
+        if not (self.is_busy or self.busy_peers) or _TARGET_NS + link_allowance_ns < self.target_ns:
+            self.target_ns = _TARGET_NS + link_allowance_ns
+        has_run = cpu_ns - cpu_before_ns > _STARVED_CPU_SHARE * (now_ns - then_ns)
+        self._starved.append(lag_ns > _STARVED_LAG_NS and not has_run)
+        self.is_starved = 2 * sum(self._starved) > _TICKS_KEPT
+        self._major_faults.value += faults - faults_before
+        self._faults.append(faults)
+        if faults - self._faults[0] > _COLD_FAULTS:
+            self.note("cold_disk")
+
+    def note_backlog(self) -> None:
+        """Admitted commands wait long for their turn."""
+        self.is_busy, self._busy_until_ns = True, self.clock.monotonic_ns() + _BUSY_NS
+
+    def note_queueing(self, waited_ns: int) -> None:
+        self._queue_seconds.observe(waited_ns / 1e9)
+        if waited_ns > 5 * self.target_ns:
+            self.note("overload")
+
+    def note_shed(self) -> None:
+        self._shed.value += 1
+        self._shed_until_ns = self.clock.monotonic_ns() + 2 * STALL_NS
+
+    def is_shedding(self) -> bool:
+        return self.clock.monotonic_ns() < self._shed_until_ns
+
+    def note(self, kind: Bottleneck, detail: str = "") -> None:
+        self._bottlenecks[kind] = self.clock.monotonic_ns(), detail
+
+    def bottlenecks(self) -> dict[str, str]:
+        """The kinds of bottlenecks in the last minute, each with its latest detail."""
+        since_ns = self.clock.monotonic_ns() - _RECENT_NS
+        return {kind: detail for kind, (at_ns, detail) in self._bottlenecks.items() if at_ns > since_ns}
+
+
+def describe_key(bucket: bytes, key: bytes) -> str:
+    """Name a key in a finding. Percent-encoding keeps control characters out of terminals."""
+    return f"key {quote(key[:_NAME_BYTES_MAX], safe=':{}')} in bucket {quote(bucket, safe='')}"

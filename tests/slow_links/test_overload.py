@@ -1,0 +1,148 @@
+"""Whole nodes with the shipped settings meet bursts, slow loads and a lack of CPU time."""
+
+import asyncio
+
+import pytest
+
+from sadik.features.collections import preloading
+from sadik.features.collections.reading import CollectionReader
+from tests.commands.nodes import OK
+from tests.slow_links.sites import at_distance
+
+pytestmark = pytest.mark.deep
+
+SUBMIT = "local id = redis.call('incr', KEYS[1]) redis.call('hset', '{q}:' .. id, 'a', 'b') return id"
+
+
+async def findings(sites, name="n1"):
+    await asyncio.sleep(2)
+    return " ".join(
+        one["text"] for one in (await sites.request(name, "GET", "/v1/overview")).document["troubles"]
+    )
+
+
+def coordinator_and_other(sites, key):
+    name = sites.cluster.nodes["n1"].node.routing.route(b"0", key) or "n1"
+    return sites.cluster.nodes[name], next(one for one in sites.names if one != name)
+
+
+def slow_loads(monkeypatch, node, seconds):
+    """Let a node's large collections be ready only after some time."""
+    indexed, loop = CollectionReader.indexed, asyncio.get_running_loop()
+    ready_s = loop.time() + seconds
+
+    async def slowly(self, *arguments):
+        if self._batches.node == node.name:
+            await asyncio.sleep(ready_s - loop.time())
+        return await indexed(self, *arguments)
+
+    monkeypatch.setattr(CollectionReader, "indexed", slowly)
+
+
+def test_a_burst_of_scripts_on_one_key_gets_distinct_ids():
+    async def story(sites):
+        clients = [await sites.connect(name) for name in sites.names * 400]
+        replies = await asyncio.gather(*(one("EVAL", SUBMIT, "1", "{q}:id") for one in clients))
+        assert sorted(replies) == list(range(1, 1201))
+        assert "hot key {q}:id in bucket 0" in await findings(sites)
+
+    at_distance(24, story)
+
+
+@pytest.mark.parametrize(("load_s", "leaves"), [(3, False), (3, True), (8, False)])
+def test_a_pop_that_waits_for_its_list_holds_up_no_other_and_loses_no_job(monkeypatch, load_s, leaves):
+    async def story(sites):
+        node, other = coordinator_and_other(sites, b"{q}")
+        worker, neighbour = await sites.connect(other), await sites.connect(other)
+        await worker("RPUSH", "{q}", *map(str, range(3000)))
+        node.node.collections.cache.clear()
+        slow_loads(monkeypatch, node, load_s)
+        worker.send(["LPOP", "{q}"])
+        async with asyncio.timeout(0.5):
+            assert await neighbour("LPOP", "{q}:short") is None
+        await asyncio.sleep(1)
+        reply = worker.close() if leaves else await worker.take()
+        assert (reply == "0") == (load_s < 5 and not leaves)
+        await asyncio.sleep(load_s)
+        assert await neighbour("LLEN", "{q}") == 3000 - (reply == "0")
+
+    at_distance(2, story)
+
+
+def test_a_restarted_node_takes_a_list_back_after_loading_it(monkeypatch):
+    monkeypatch.setattr(preloading, "_RECORDS_MIN", 10_000)
+
+    async def story(sites):
+        node, other = coordinator_and_other(sites, b"jobs")
+        worker = await sites.connect(other)
+        await worker("RPUSH", "jobs", *map(str, range(20_000)))
+        node.kill()
+        slow_loads(monkeypatch, node, 9)
+        node.start()
+        for number in range(12):
+            await asyncio.sleep(1)
+            async with asyncio.timeout(0.2):
+                assert await worker("BLPOP", "jobs", "1") == ["jobs", str(number)]
+        assert not node.node.takeover.is_passed_over
+
+    at_distance(2, story)
+
+
+@pytest.mark.parametrize("slow", [["n2"], ["n1", "n2", "n3"]], ids=["one", "all"])
+def test_only_a_node_that_is_slower_than_its_peers_is_demoted(slow):
+    async def story(sites):
+        nodes = sites.cluster.nodes
+        for _ in range(50):
+            for act, seconds in (("pause", 0.08), ("resume", 0.02)):
+                for name in slow:
+                    getattr(nodes[name], act)()
+                await asyncio.sleep(seconds)
+        expected = {"n2": "it is much slower than its peers"} if len(slow) == 1 else {}
+        assert nodes["n1"].node.takeover.reasons() == expected
+        assert ("n2 was demoted because it ran much slower" in await findings(sites)) == bool(expected)
+        await asyncio.sleep(3)
+        assert not nodes["n1"].node.takeover.reasons()
+
+    at_distance(1, story)
+
+
+def test_an_entry_costs_as_many_frames_with_32_streams_as_with_one():
+    async def frames_with(sites, count):
+        producer, consumer = await sites.connect("n1"), await sites.connect("n2")
+        streams = [f"topic{count}:{number}" for number in range(count)]
+        read = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "9000", "STREAMS", *streams, *[">"] * count]
+        for key in streams:
+            await producer("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
+        transports = [one.node.transport for one in sites.cluster.nodes.values()]
+        before = sum(link.frames_out for one in transports for link in one.statistics())
+        for number in range(64):
+            consumer.send(read)
+            # Entries come while the consumer waits, and before it does.
+            await asyncio.sleep(number % 2 / 100)
+            entry = await producer("XADD", streams[number % count], "*", "a", "b")
+            assert await consumer.take() == [[streams[number % count], [[entry, ["a", "b"]]]]]
+        frames = sum(link.frames_out for one in transports for link in one.statistics()) - before
+        entry = await producer("XADD", streams[0], "*", "a", "b")
+        assert await consumer(*read) == [[streams[0], [[entry, ["a", "b"]]]]]
+        return frames
+
+    async def story(sites):
+        assert await frames_with(sites, 32) < 2 * await frames_with(sites, 1)
+        await asyncio.sleep(2)
+        assert not any(len(one.node.watches) for one in sites.cluster.nodes.values())
+
+    at_distance(0.2, story)
+
+
+def test_open_transactions_count_in_the_budget_of_clients():
+    async def story(sites):
+        small, large = await sites.connect("n1"), await sites.connect("n1")
+        await small("CONFIG", "SET", "maxmemory-clients", "1mb")
+        for client, count in ((large, 16), (small, 8)):
+            await client("MULTI")
+            for _ in range(count):
+                await client("SET", "k", bytes(50_000))
+        assert await small("EXEC") == [OK] * 8
+        assert "evicted_clients:1" in await small("INFO", "stats")
+
+    at_distance(2, story)
