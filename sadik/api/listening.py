@@ -3,6 +3,9 @@
 The event loop accepts one connection a turn from a listener. A turn of a busy node takes milliseconds, so the
 last of a hundred new clients would wait for a hundred of them. So after each such connection the listener
 accepts all others that wait.
+
+Under overload, clients that time out reconnect. Setting them all up would leave no time for requests, and in
+order of arrival each would have timed out again. So a node that sheds load opens only the newest few.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -24,8 +28,7 @@ KEEPALIVE_S: Final = 300
 
 _ACCEPTS_PER_TURN: Final = 128
 """The most connections that are accepted in one turn. They take about ten milliseconds."""
-_ACCEPTS_WHILE_SHEDDING: Final = 4
-"""Clients that time out reconnect. Accepting them all would leave no time for the established ones."""
+_OPENED_WHILE_SHEDDING: Final = 4
 _BACKLOG: Final = 1024
 
 Factory = Callable[[], asyncio.BaseProtocol]
@@ -52,6 +55,9 @@ class Listener:
         self._opening: set[asyncio.Task[None]] = set()
         self.address = Address("", 0)
         self.is_shedding: Callable[[], bool] = lambda: False
+        self.on_shed: Callable[[], None] = lambda: None
+        self._accepted: deque[socket.socket] = deque()
+        self._is_due = False
 
     async def open(self, address: Address) -> None:
         server = await open_port(self._accept_waiting, address, backlog=_BACKLOG, ipv6_only=self._ipv6_only)
@@ -95,18 +101,34 @@ class Listener:
     def _accept_waiting(self) -> asyncio.BaseProtocol:
         """Accept all waiting connections, and return a protocol for the one that the loop has accepted."""
         for listener in self._sockets:
-            for _ in range(_ACCEPTS_WHILE_SHEDDING if self.is_shedding() else _ACCEPTS_PER_TURN):
+            for _ in range(_BACKLOG if self.is_shedding() else _ACCEPTS_PER_TURN - len(self._accepted)):
                 try:
                     accepted, _address = listener.accept()
                 except OSError:
                     # No connection waits, or no descriptor is left. The event loop handles the second case
                     # itself.
                     break
-                accepted.setblocking(False)
-                task = asyncio.get_running_loop().create_task(self._open(accepted))
-                self._opening.add(task)
-                task.add_done_callback(self._opening.discard)
+                self._accepted.append(accepted)
+                if len(self._accepted) > _ACCEPTS_PER_TURN:
+                    self._accepted.popleft().close()
+                    self.on_shed()
+        if self._accepted and not self._is_due:
+            self._open_accepted()
         return self._protocol()
+
+    def _open_accepted(self) -> None:
+        loop, is_shedding = asyncio.get_running_loop(), self.is_shedding()
+        for _ in range(
+            min(len(self._accepted), _OPENED_WHILE_SHEDDING if is_shedding else _ACCEPTS_PER_TURN)
+        ):
+            accepted = self._accepted.pop() if is_shedding else self._accepted.popleft()
+            accepted.setblocking(False)
+            task = loop.create_task(self._open(accepted))
+            self._opening.add(task)
+            task.add_done_callback(self._opening.discard)
+        self._is_due = bool(self._accepted)
+        if self._is_due:
+            loop.call_soon(self._open_accepted)
 
     def _protocol(self) -> asyncio.BaseProtocol:
         """The protocol of a new connection."""

@@ -106,7 +106,7 @@ class LoadMonitor:
         self._shed_until_ns = self.clock.monotonic_ns() + 2 * STALL_NS
 
     def is_shedding(self) -> bool:
-        return self.clock.monotonic_ns() < self._shed_until_ns
+        return self.is_busy and self.clock.monotonic_ns() < self._shed_until_ns
 
     def note(self, kind: Bottleneck, detail: str = "") -> None:
         self._bottlenecks[kind] = self.clock.monotonic_ns(), detail

@@ -119,3 +119,18 @@ def test_clients_that_cannot_be_taken_together_come_one_by_one(monkeypatch: pyte
         await part(*clients, *transports)
 
     uvloop.run(story())
+
+
+def test_a_node_that_sheds_load_opens_the_newest_connections_first() -> None:
+    async def story() -> None:
+        guests, shed = Guests(), []
+        listener = await listen(guests, Address("127.0.0.1", 0))
+        listener.is_shedding, listener.on_shed = lambda: True, lambda: shed.append(1)
+        clients = crowd(listener, 140)
+        transports = await guests.meet(129)
+        assert clients[-1].getsockname() in [one.get_extra_info("peername") for one in transports[:5]]
+        assert [one.recv(1) for one in clients[1:12]] == [b""] * len(shed)
+        listener.close()
+        await part(*clients, *transports)
+
+    uvloop.run(story())

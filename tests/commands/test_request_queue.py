@@ -8,6 +8,7 @@ import pytest
 
 from sadik.commands.request_queue import RequestQueue
 from sadik.config import NodeConfig
+from sadik.env.awaiting import woken
 from sadik.metrics.registry import Registry
 from sadik.node.load import LoadMonitor
 from sadik.sim.loop import run
@@ -86,12 +87,12 @@ def test_slow_answers_close_the_window_only_at_a_busy_node_and_not_for_ever():
         server = Server(60)
         for request in range(8):
             server.admit(request)
-        await asyncio.sleep(0.2)
+        await woken(asyncio.Event(), 0.2)
         assert not server.queue.has_room()
         server.load.is_busy = False
         assert server.queue.has_room()
         server.load.is_busy = True
-        await asyncio.sleep(0.4)
+        await woken(asyncio.Event(), 0.4)
         assert server.queue.has_room()
 
     run(story())

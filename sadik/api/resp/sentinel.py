@@ -13,7 +13,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from types import NoneType
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Protocol
 
 import msgspec
 
@@ -46,7 +46,6 @@ from sadik.settings import Address
 if TYPE_CHECKING:
     from sadik.api.resp.connection import RespConnection
     from sadik.api.resp.pubsub import PubSub
-    from sadik.api.resp.sentinel_port import SentinelConnection
 
 log = logging.getLogger("sadik.resp")
 
@@ -75,6 +74,12 @@ class _State(Packed, frozen=True):
     local_to: str | None = None
     choices: dict[str, Choice | None] = {}  # noqa: RUF012  msgspec copies the default.
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
+
+
+class PortClient(Recipient, Protocol):
+    """A connection on the Sentinel port."""
+
+    def close(self) -> None: ...
 
 
 def address_for(session: Session, address: str) -> Address:
@@ -111,7 +116,7 @@ class Sentinel:
         pubsub: PubSub,
     ) -> None:
         self.port = 0
-        self.port_clients: dict[int, SentinelConnection] = {}
+        self.port_clients: dict[int, PortClient] = {}
         self._batches, self._impaired = batches, impaired
         self._impaired_since_ns: dict[NodeId, int] = {}
         self._buckets = buckets

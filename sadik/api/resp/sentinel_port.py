@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable, Iterator
+from typing import Final, cast
 
 from sadik.api.resp.commands.handshake import greeting, hello_options
+from sadik.api.resp.commands.server_side import ServerSide
 from sadik.api.resp.sentinel import PORT_USER
 from sadik.commands.command import REDIS_VERSION
 from sadik.commands.error_replies import reply_of
@@ -19,9 +20,6 @@ from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, Verbatim
 from sadik.errors import ProtocolError
 from sadik.kernels import resp
-
-if TYPE_CHECKING:
-    from sadik.api.resp.server import RespServer
 
 _ARGUMENT_BYTES_MAX: Final = 1024
 _BUFFER_BYTES_MAX: Final = 65_536
@@ -38,14 +36,15 @@ class SentinelConnection(asyncio.Protocol):
 
     session: Session
 
-    def __init__(self, server: RespServer) -> None:
+    def __init__(self, server: ServerSide, new_session: Callable[[asyncio.Transport], Session]) -> None:
+        self._new_session = new_session
         self.closing = self._is_running = False
         self._server, self._password = server, server.limits.sentinel_password
         self._parser = resp.Parser(_ARGUMENT_BYTES_MAX, _BUFFER_BYTES_MAX, _SUBSCRIPTIONS_MAX)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport, clients = cast("asyncio.Transport", transport), self._server.sentinel.port_clients
-        self.session = self._server.new_session(self._transport)
+        self.session = self._new_session(self._transport)
         self.session.user, self.session.authenticated = PORT_USER, self._password is None
         clients[self.session.id] = self
         if len(clients) > self._server.limits.connections_max:

@@ -178,7 +178,7 @@ class RespServer:
         self._facts.resp_port = bound.port
         if self.limits.sentinel is not None:
             self.sentinel.port = (
-                await self._listen(lambda: SentinelConnection(self), self.limits.sentinel)
+                await self._listen(lambda: SentinelConnection(self, self._new_session), self.limits.sentinel)
             ).port
         if not self._has_shared_port:
             self.sentinel.open(bound.port)
@@ -192,15 +192,16 @@ class RespServer:
         listener = await listen(
             factory, address, self._certificates, _TLS_REQUIRED, ipv6_only=self._ipv6_only(address)
         )
-        listener.is_shedding = self.node.load.is_shedding
+        return self._add(listener).address
+
+    def _add(self, listener: Listener) -> Listener:
+        listener.is_shedding, listener.on_shed = self.node.load.is_shedding, self.node.load.note_shed
         self._listeners.append(listener)
-        return listener.address
+        return listener
 
     async def share(self, port: SharedPort) -> None:
         """Listen on the port that all processes of the node share, too. Raises OSError."""
-        self._listeners.append(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED))
-        self._listeners[-1].is_shedding = self.node.load.is_shedding
-        await self._listeners[-1].share(port)
+        await self._add(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED)).share(port)
         self._facts.resp_port = port.address.port
         self.sentinel.open(port.address.port)
 
@@ -251,7 +252,7 @@ class RespServer:
         """The queue of client buffers with input. Each connection attaches its buffer to it."""
         return self.batcher.window.ready_queue
 
-    def new_session(self, transport: asyncio.Transport) -> Session:
+    def _new_session(self, transport: asyncio.Transport) -> Session:
         node, now_ms = self.node, self._clock.wall_ms()
         self._last_id = next_id(self._last_id, node.id, node.members.present(), now_ms)
         return Session(
@@ -264,7 +265,7 @@ class RespServer:
 
     def on_open(self, connection: RespConnection) -> None:
         """Give a new connection its session, or refuse it beyond ``connections_max``."""
-        session = self.new_session(connection.transport)
+        session = self._new_session(connection.transport)
         connection.begin(session)
         self._connections[session.id] = connection
         self.instruments.accepted.value += 1
