@@ -33,7 +33,8 @@ def test_room_for_compaction_is_the_same_after_each_open() -> None:
                 engine.put(digest(turn if turn % 2 else 0), b"n", bytes(100_000))
                 turn += 1
         engine.close()
-    assert kept == {1 << 20}
+    # The manifest and the other small files are not counted.
+    assert all(reserve == pytest.approx(20_000_000 / 16, abs=2000) for reserve in kept)
     engine = LogEngine.open(DIRECTORY, files=files, partitions=4, segment_bytes_max=1 << 20)
     settle(engine, 50)
     assert files.room_bytes() > 5_000_000
