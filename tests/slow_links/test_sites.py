@@ -386,6 +386,23 @@ def test_a_cut_off_site_announces_the_expiry_of_its_own_keys():
     across(story, 6, 3)
 
 
+def test_expired_events_of_the_home_reach_a_subscriber_behind_a_broken_link():
+    async def story(sites):
+        await sites.set_bucket(home="z1", **LOCAL)
+        client, subscriber = await sites.connect("n3"), await sites.connect("n1")
+        await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
+        await subscriber("SUBSCRIBE", "__keyevent@0__:expired")
+        for key in KEYS:
+            await client("SET", key, "1", "PX", "5000")
+        sites.cut(["n2"], ["n1", "n4"])
+        await asyncio.sleep(10)
+        sites.cut(["n2"], ["n1", "n4"], is_cut=False)
+        events = [await asyncio.wait_for(subscriber.take(), 40) for _ in KEYS]
+        assert {event[-1] for event in events} == set(KEYS)
+
+    across(story, 4)
+
+
 def test_each_counts_no_fallback_for_a_primary_that_still_serves_its_site():
     async def story(sites):
         await sites.set_bucket(r="local", w="each")

@@ -195,17 +195,26 @@ class Endings(Feature):
             or 2 * view.live_node_count >= view.targets(bucket.properties.n, bucket.name).n
         )
 
+    def yields(self, bucket: Bucket, key: bytes) -> bool:
+        """Whether this node leaves a key's event to other replicas, because of its broken links."""
+        view, routes = self._batches.view, self._batches.routes
+        if not routes.indirect or bucket.is_exact:
+            return False
+        targets = view.targets(bucket.properties.n, bucket.name)
+        partition = view.partition_of(digest_in_bucket(bucket, key))
+        primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
+        if targets.live_primaries[partition] <= targets.n // 2 and primaries & routes.indirect:
+            # A primary behind a broken link may have renewed the key, and a fallback would not know.
+            return True
+        # A demoted node may still coordinate in its site, but its events would miss some subscribers.
+        demoted = routes.choice.passed_over | routes.choice.topology.demoted
+        return self._batches.node in demoted and not primaries <= demoted
+
     def check(self, ending: Ending) -> None:
         """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
-        if indirect := self._batches.routes.indirect:
-            view, bucket = self._batches.view, ending.bucket
-            targets = view.targets(bucket.properties.n, bucket.name)
-            partition = view.partition_of(digest_in_bucket(bucket, ending.key))
-            primaries = [view.nodes[number] for number in targets.primaries[partition].tolist()]
-            if targets.live_primaries[partition] <= targets.n // 2 and not indirect.isdisjoint(primaries):
-                # A primary behind a broken link may have renewed the key, and a fallback would not know.
-                self.wait_for(ending)
-                return
+        if self.yields(ending.bucket, ending.key):
+            self.wait_for(ending)
+            return
         announce = partial(self._announce, ending, self._clock.wall_ms() - _KEPT_MS)
         wait = partial(self.wait_for, ending)
         record = ExpiredRecord(ending.key, ending.field, ending.stamp, announce, wait)

@@ -158,7 +158,7 @@ class KeyEvents:
     def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, following: bytes) -> None:
         stamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
-        if self.endings.coordinates(bucket, key):
+        if self.endings.coordinates(bucket, key) and not self.endings.yields(bucket, key):
             announce()
         else:
             event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(following)
