@@ -59,7 +59,7 @@ class Clients:
     """A pool of connections.
 
     Attributes:
-        outcomes: The attempts so far: ``ok``, ``timeout``, ``no connection``, or an error's code.
+        outcomes: The attempts so far: ``ok``, ``timeout``, ``closed``, ``no connection``, or an error's code.
     """
 
     def __init__(self, ports: Sequence[int], requests: Sequence[bytes]) -> None:
@@ -80,7 +80,7 @@ class Clients:
             for _ in range(max(clients - len(attempts), int((now_s - begun_s) * rate) - sent)):
                 self._begin(now_s, retries)
                 sent += 1
-            for descriptor, events in self._poll.poll(0.005):
+            for descriptor, events in self._poll.poll(0.005, CONNECTIONS_MAX):
                 self._on_event(descriptor, events)
             while attempts and attempts[oldest := next(iter(attempts))].begun_s < now_s - TIMEOUT_S:
                 self._end(oldest, "timeout")
@@ -113,7 +113,7 @@ class Clients:
         except OSError:
             reply = b""
         if not reply or time.monotonic() - begun_s > TIMEOUT_S:
-            self._end(descriptor, "timeout")
+            self._end(descriptor, "timeout" if reply else "closed")
         else:
             self._end(descriptor, reply.split()[0][1:].decode() if reply.startswith(b"-") else "ok")
 
@@ -121,7 +121,7 @@ class Clients:
         connection, _, retries = self._attempts.pop(descriptor)
         self._poll.unregister(descriptor)
         self.outcomes[outcome] += 1
-        if outcome == "timeout":
+        if outcome in ("timeout", "closed"):
             connection.close()
         else:
             self._idle.append(connection)
