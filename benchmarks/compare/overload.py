@@ -174,7 +174,7 @@ def servers(load: str, program: str = "") -> Iterator[tuple[list[int], list[byte
             )
             urlopen(Request(url, b'{"consistent": true}', headers, method="PATCH")).close()
         time.sleep(2)
-        # The other server's scripts are longer, so that the capacities are about equal.
+        # The other server's scripts are longer, so that the generator can overload it.
         yield ports, requests_of(load, 10 if program else 1)
 
 
