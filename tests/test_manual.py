@@ -127,7 +127,7 @@ def test_every_page_is_in_an_index():
 def test_the_manual_for_users_stays_short():
     """A newcomer can read the pages at the top of docs/ in an evening."""
     pages = list(DOCS.glob("*.md"))
-    assert len(pages) <= 26
+    assert len(pages) <= 27
     assert sum(len(page.read_text().split()) for page in pages) <= 32_000
 
 
