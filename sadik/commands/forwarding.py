@@ -150,8 +150,8 @@ class Forwarding:
             # A message is answered as a whole, so a command with a time limit of its own travels alone.
             if not is_shared or (job.options is not DEFAULT and job.options.timeout_ms is not None):
                 kind: object = number
-            elif run[0].returns or _is_lengthy(run[1]):
-                kind = run[0].returns, _is_lengthy(run[1]), job.options.r, job.options.w
+            elif (is_lengthy := _is_lengthy(run[1])) or run[0].returns:
+                kind = run[0].returns, is_lengthy, job.options.r, job.options.w
             else:
                 kind = None if job.options is DEFAULT else (job.options.r, job.options.w)
             messages.setdefault(kind, []).append(run)

@@ -498,8 +498,11 @@ def _report_backlog(load: LoadMonitor, backlog: list[Run]) -> None:
 
 def may_return(pipeline: Pipeline) -> bool:
     """True if forwarded commands that have waited may go back to their sender, which knows their clients."""
-    owner = pipeline.owner
-    return isinstance(owner, CallsOfClient) and owner.left_ms > 0 and pipeline.returns < RETURNS_MAX
+    return _has_sender_deadline(pipeline) and pipeline.returns < RETURNS_MAX
+
+
+def _has_sender_deadline(pipeline: Pipeline) -> bool:
+    return isinstance(pipeline.owner, CallsOfClient) and pipeline.owner.left_ms > 0
 
 
 async def _wait_for_disk(
@@ -517,7 +520,7 @@ async def _wait_for_disk(
     else:
         await read()
     pipeline.has_waited = True
-    if not (isinstance(pipeline.owner, CallsOfClient) and pipeline.owner.left_ms):
+    if not _has_sender_deadline(pipeline):
         pipeline.deadline_ns = 0
 
 

@@ -54,7 +54,7 @@ DEAD_RATIO_MIN: Final = 0.4
 DEAD_RATIO_FULL: Final = 0.05
 """The share of garbage at which a segment is compacted on a nearly full disk."""
 _DEAD_RATIO_LAST: Final = 0.001
-"""The same once tombstones fill the reserve. Random deletes leave little garbage in each segment."""
+"""Compaction uses this threshold once tombstones fill the reserve. Random deletes spread garbage thinly."""
 SMALL_SHARE: Final = 16
 SMALL_COUNT: Final = 8
 """Segments below a sixteenth of the full size are merged once there are eight: restarts leave them behind."""

@@ -1,4 +1,4 @@
-"""The window and the order of admission control, with a server that answers 100 requests a second."""
+"""Admission control and load shedding, with a server whose throughput is 100 requests per second."""
 
 import asyncio
 from collections import deque

@@ -17,11 +17,17 @@ from sadik.storage.reserve import check_free, only_buries
 from tests.storage.log_story import DIRECTORY, digest, settle
 
 
-def test_room_for_compaction_is_the_same_after_each_open() -> None:
+@pytest.mark.parametrize(
+    ("capacity", "expected"),
+    # The sixteenth of a small disk omits the few bytes outside of segments.
+    [(60_000_000, 3 << 20), (20_000_000, pytest.approx(20_000_000 / 16, abs=2000))],
+    ids=["three segments", "a sixteenth"],
+)
+def test_room_for_compaction_is_the_same_after_each_open(capacity, expected) -> None:
     """It is not a share of what an earlier run has left: a node that restarts on a full disk, again and
     again, would have none in the end, and its garbage would stay for ever.
     """
-    files = SimFiles(capacity_bytes=20_000_000)
+    files = SimFiles(capacity_bytes=capacity)
     kept = set()
     turn = 0
     for _ in range(3):
@@ -33,8 +39,7 @@ def test_room_for_compaction_is_the_same_after_each_open() -> None:
                 engine.put(digest(turn if turn % 2 else 0), b"n", bytes(100_000))
                 turn += 1
         engine.close()
-    # The manifest and the other small files are not counted.
-    assert all(reserve == pytest.approx(20_000_000 / 16, abs=2000) for reserve in kept)
+    assert all(reserve == expected for reserve in kept)
     engine = LogEngine.open(DIRECTORY, files=files, partitions=4, segment_bytes_max=1 << 20)
     settle(engine, 50)
     assert files.room_bytes() > 5_000_000

@@ -196,7 +196,7 @@ class Endings(Feature):
         )
 
     def yields(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether this node leaves a key's event to other replicas, because of its broken links."""
+        """Return True if another replica must announce a key's event, because this node lacks links."""
         view, routes = self._batches.view, self._batches.routes
         if not routes.indirect or bucket.is_exact:
             return False
