@@ -35,6 +35,7 @@ from sadik.node.coordinator.routing import Routing
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.garbage_collection.collector import GRACE_MS
 from sadik.node.hooks import Feature
+from sadik.node.quorums.options import DEFAULT, RequestOptions
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -187,8 +188,12 @@ class Endings(Feature):
         """Whether this node is the first to announce the end of a key."""
         return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
+    def is_per_site(self, bucket: Bucket) -> bool:
+        """Return True if each site has its own coordinator for a key."""
+        return self._batches.routes.of(bucket) is not self._batches.routes and not bucket.properties.home
+
     def _has_majority(self, bucket: Bucket) -> bool:
-        """A node that is cut off may have an old expiry. A site with its own quorums asks only these."""
+        """A node that is cut off may have an old expiry. A site with its own quorums goes on alone."""
         view, routes = self._batches.view, self._batches.routes
         return (
             routes.of(bucket) is not routes
@@ -219,9 +224,18 @@ class Endings(Feature):
         wait = partial(self.wait_for, ending)
         record = ExpiredRecord(ending.key, ending.field, ending.stamp, announce, wait)
         if self._returned_ns is None:
-            self._checks.add(ending.bucket, record)
+            self._read(ending.bucket, record)
         else:
             self._deferred.append((ending.bucket, record))
+
+    def _read(self, bucket: Bucket, record: ExpiredRecord) -> None:
+        view, options = self._batches.view, DEFAULT
+        if self.is_per_site(bucket):
+            # Any site may have renewed the key, and the event would reach that site's subscribers.
+            live = view.targets(bucket.properties.n, bucket.name).live_primaries
+            if count := int(live[view.partition_of(digest_in_bucket(bucket, record.key))]):
+                options = RequestOptions(r=count, pr=count)
+        self._checks.add(bucket, options, record)
 
     def _announce(self, ending: Ending, removed_ms: int) -> None:
         """Announce a confirmed ending. It also stands for missed renewals that the replicas have removed."""
@@ -253,7 +267,7 @@ class Endings(Feature):
             if has_heard_all or now_ns - self._returned_ns > wait_ns:
                 self._returned_ns = None
                 while self._deferred:
-                    self._checks.add(*self._deferred.popleft())
+                    self._read(*self._deferred.popleft())
         while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
             if self._is_open((first := self._waiting.popleft())[1]):
                 self._waiting_long.append(first)

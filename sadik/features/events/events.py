@@ -172,10 +172,16 @@ class KeyEvents:
         elif not self.endings.coordinates(ending.bucket, ending.key):
             if not is_replaced:
                 self.endings.wait_for(ending)
-        elif is_replaced:
-            ending.announce()
-        else:
+        elif not is_replaced:
             self.endings.check(ending)
+        elif self._is_own(following) or not self.endings.is_per_site(ending.bucket):
+            # Another site's write may be the last of several renewals that this node has missed.
+            ending.announce()
+
+    def _is_own(self, stored: bytes) -> bool:
+        """Return True if this node has made the newest write of a version set."""
+        writer = max(versions.context(stored), key=lambda one: one[1])[0]
+        return writer in (self._store.actor, versions.ephemeral(self._store.actor))
 
     def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
@@ -190,11 +196,10 @@ class KeyEvents:
 
     def _is_news(self, bucket: Bucket, stored: bytes, following: bytes, expiry_ms: int) -> bool:
         """Whether a record has really lasted until its expiry, and no other node has announced that."""
-        if versions.stamp_max(stored) < versions.stamp_max(following) < stamp_at(max(expiry_ms, 0)):
-            writer, actor = max(versions.context(following), key=lambda one: one[1])[0], self._store.actor
-            # An update of this node is backdated. Any other such write has come before the expiry.
-            if writer not in (actor, versions.ephemeral(actor)):
-                return False
+        is_earlier = versions.stamp_max(stored) < versions.stamp_max(following) < stamp_at(max(expiry_ms, 0))
+        # An update of this node is backdated. Any other such write has come before the expiry.
+        if is_earlier and not self._is_own(following):
+            return False
         is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
         return expiry_ms >= (0 if bucket.is_exact or is_only_replica else self._started_ms)
 

@@ -18,7 +18,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.registry import Bucket
 from sadik.node.data.items import has_value
 from sadik.node.hooks import Feature
-from sadik.node.quorums.options import DEFAULT
+from sadik.node.quorums.options import RequestOptions
 
 _RECORDS_PER_READ: Final = 256
 _READS_MAX: Final = 16
@@ -45,42 +45,47 @@ class ExpiryChecks(Feature):
 
     def __init__(self, replication: Replication, deadline_ns: Callable[[], int]) -> None:
         self._replication, self._deadline_ns = replication, deadline_ns
-        self._waiting: dict[bytes, list[ExpiredRecord]] = {}
+        self._waiting: dict[tuple[bytes, RequestOptions], list[ExpiredRecord]] = {}
         self._is_stopped = False
 
-    def add(self, bucket: Bucket, record: ExpiredRecord) -> None:
-        if bucket.name not in self._waiting:
-            asyncio.get_running_loop().call_soon(self._check_waiting, bucket)
-        self._waiting.setdefault(bucket.name, []).append(record)
+    def add(self, bucket: Bucket, options: RequestOptions, record: ExpiredRecord) -> None:
+        if (bucket.name, options) not in self._waiting:
+            asyncio.get_running_loop().call_soon(self._check_waiting, bucket, options)
+        self._waiting.setdefault((bucket.name, options), []).append(record)
 
     def stop(self) -> None:
         self._is_stopped = True
 
-    def _check_waiting(self, bucket: Bucket) -> None:
-        records = self._waiting.pop(bucket.name)
+    def _check_waiting(self, bucket: Bucket, options: RequestOptions) -> None:
+        records = self._waiting.pop((bucket.name, options))
         for first in range(0, len(records), _RECORDS_PER_READ):
             part = records[first : first + _RECORDS_PER_READ]
-            self._check(bucket, part, RemoteCopies(), self._deadline_ns())
+            self._check(bucket, options, part, RemoteCopies(), self._deadline_ns())
 
     def _check(
-        self, bucket: Bucket, records: list[ExpiredRecord], copies: RemoteCopies, deadline_ns: int
+        self,
+        bucket: Bucket,
+        options: RequestOptions,
+        records: list[ExpiredRecord],
+        copies: RemoteCopies,
+        deadline_ns: int,
     ) -> None:
         """Announce the records that have no value. This runs again after each answer of other replicas."""
         if self._is_stopped:
             return
 
         def check_again(is_same: bool) -> None:
-            asyncio.get_running_loop().call_soon(self._check, bucket, records, copies, deadline_ns)
+            asyncio.get_running_loop().call_soon(self._check, bucket, options, records, copies, deadline_ns)
 
         results: list[bool | None] = [None] * len(records)
         with contextlib.suppress(SadikError):
-            with contextlib.closing(self._replication.begin(bucket, DEFAULT, copies)) as transaction:
+            with contextlib.closing(self._replication.begin(bucket, options, copies)) as transaction:
                 found = [_is_gone(transaction, record) for record in records]
             if not transaction.unasked:
                 results = found
             elif copies.asks < _READS_MAX:
                 copies.asks += 1
-                self._replication.ask(transaction, DEFAULT, deadline_ns, check_again)
+                self._replication.ask(transaction, options, deadline_ns, check_again)
                 return
         for record, is_gone in zip(records, results, strict=True):
             if is_gone:
