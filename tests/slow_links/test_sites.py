@@ -585,3 +585,39 @@ def test_a_site_can_switch_to_local_quorums_just_after_it_is_cut_off():
         assert await (await sites.connect("n1"))("SET", "cart", "milk") == OK
 
     across(story, 2)
+
+
+def test_a_fallback_coordinator_commits_writes_whose_names_differ_in_each_run():
+    async def story(sites):
+        await sites.set_bucket(n={"z0": 1, "z1": 1}, **LOCAL)
+        client = await sites.connect("n1")
+        sites.cut(["n1"], ["n2", "n3", "n4"])
+        await asyncio.sleep(5)
+        for key in KEYS:
+            client.send(["XADD", key, "1", "f", "x"])
+            client.send(["XGROUP", "CREATE", key, "g", "0"])
+            client.send(["XREADGROUP", "GROUP", "g", "ann", "STREAMS", key, ">"])
+            assert [await client.take() for _ in range(3)] == ["1-0", OK, [[key, [["1-0", ["f", "x"]]]]]]
+
+    across(story, 4)
+
+
+def test_a_site_that_lags_does_not_announce_the_expiry_of_a_renewed_key():
+    async def story(sites):
+        await sites.set_bucket(n=copies(1), **LOCAL)
+        client, subscriber = await sites.connect("n1"), await sites.connect("n1")
+        await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
+        await subscriber("SUBSCRIBE", "__keyevent@0__:expired")
+        for tenths in range(5, 30):
+            await client("SET", "session", "1", "PX", "500")
+            await asyncio.sleep(0.2)
+            sites.cut(["n1"], ["n2"])
+            await client("PERSIST", "session")
+            await asyncio.sleep(tenths / 10)
+            await client("SET", "session", "2")
+            sites.cut(["n1"], ["n2"], is_cut=False)
+            await asyncio.sleep(4)
+        await client("SET", "lock", "1", "PX", "100")
+        assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == "lock"
+
+    across(story, 2)

@@ -25,7 +25,7 @@ cdef class Transaction(RecordOwner):
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
-    cdef object _first_actor, _local, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
+    cdef object _first_actor, _foreign_actor, _local, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
     cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
     cdef BatchStore _store
     cdef readonly CollectionCache index

@@ -135,7 +135,7 @@ class Transaction(RecordOwner):
         self._is_committed = False
         self._store.check_losses()
         self.actor, self.horizon = self._store.actor, self._store.horizon
-        self._first_actor, self._ticket = self.actor, self._store.ticket_last
+        self._first_actor, self._foreign_actor, self._ticket = self.actor, 0, self._store.ticket_last
         self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
         self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
         self._is_stored = self.bucket.stored
@@ -232,6 +232,8 @@ class Transaction(RecordOwner):
         self.size += len(stored)
         if self._prepare is not None:
             self._prepare(self, record)
+            if record.is_foreign and not self._foreign_actor:
+                self._foreign_actor = record.dot_source.actor
         return record
 
     def _note_unconfirmed(self, record: Record) -> None:
@@ -661,7 +663,12 @@ class Transaction(RecordOwner):
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False
-            if record.is_foreign or (found[at] or b"") != record.base:
+            if (found[at] or b"") != record.base:
+                return False
+            # A rerun may use other names, such as new stream ids, and would then ask and rerun without end.
+            if record.is_foreign and not (
+                record.dot_source.actor == self._foreign_actor and record.dot_source.is_unchanged(record)
+            ):
                 return False
             if now_ms != self.now_ms and 0 <= versions.next_expiry(record.first, self.now_ms) <= now_ms:
                 return False

@@ -104,12 +104,20 @@ class FallbackCoordinator(DotSource):
         because that actor has minted the hints.
         """
         record.dot_source, self.horizon = self, self._store.horizon
-        if self._hints.may_have_sets(record.digest) and (
-            kept := self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
-        ):
-            merged = versions.merge(record.stored, kept)
-            is_lww = self._store.buckets.get(record.bucket).properties.lww
-            record.begin_with(versions.keep_newest(merged) if is_lww else merged)
+        if merged := self._with_hints(record):
+            record.begin_with(merged)
+
+    def is_unchanged(self, record: Record) -> bool:
+        """Return True if no hint has added to a record since ``adopt`` (``DotSource``)."""
+        return self._with_hints(record) in (b"", record.first)
+
+    def _with_hints(self, record: Record) -> bytes:
+        """The first set of a record, merged with its hints; empty if it has no hints."""
+        if not self._hints.may_have_sets(record.digest):
+            return b""
+        kept = self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
+        merged = versions.merge(record.first, kept) if kept else b""
+        return versions.keep_newest(merged) if self._store.bucket(record.bucket).lww else merged
 
     def held(self, batch: columns.Batch) -> ReadBatch:
         """Read this node's sets of the keys, merged with its hints.

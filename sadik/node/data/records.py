@@ -56,6 +56,10 @@ class DotSource:
         """Take the expired fields out of the hash of the key ``digest``, before a command looks at it."""
         collection.expire(now_ms)
 
+    def is_unchanged(self, record: Record) -> bool:
+        """Return True if a foreign record that this source has adopted would begin with the same set now."""
+        return False
+
 
 def draw_actor(entropy: Entropy) -> int:
     """The id of a new actor."""
