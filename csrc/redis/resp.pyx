@@ -418,6 +418,30 @@ cdef class Parser:
             raise TypeError("prefix must be bytes")
         return self.advance(batch, prefix, room)
 
+    cpdef str drop_fast(self):
+        cdef Text end = self.window + self.end
+        cdef Text text, name
+        cdef Py_ssize_t count, length, name_length, i
+        cdef int row
+        if self.ready or self.missing or self.position == self.end or self.window[self.position] != c'*':
+            return ""
+        text = short_number(self.window + self.position + 1, end, &count)
+        if text == NULL or count <= 0:
+            return ""
+        for i in range(count):
+            text = short_number(text + 1, end, &length) if text < end and text[0] == c'$' else NULL
+            if text == NULL or span(text, end) < length + 2:
+                return ""
+            if i == 0:
+                name, name_length = text, length
+            text += length + 2
+        row = fast_row_of(count, &name, &name_length)
+        if row < 0:
+            return ""
+        self.position, self.scanned = span(self.window, text), 0
+        self.settle(False)
+        return FAST_PATH[row]
+
     cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1:
         cdef int result = AGAIN
         cdef Text start = <Text>PyBytes_AS_STRING(prefix)

@@ -28,7 +28,7 @@ KEEPALIVE_S: Final = 300
 
 _ACCEPTS_PER_TURN: Final = 128
 """The most connections that are accepted in one turn. They take about ten milliseconds."""
-_OPENED_WHILE_SHEDDING: Final = 4
+_OPENED_WHILE_SHEDDING: Final = 48
 _BACKLOG: Final = 1024
 
 Factory = Callable[[], asyncio.BaseProtocol]

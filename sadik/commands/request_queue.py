@@ -5,8 +5,8 @@ answers are late, the window holds as many requests as have completed within the
 law). So admitted requests stay fast, whatever the offered load.
 
 The queue is FIFO until a waiting client times out. FIFO would then serve only requests that are about to time
-out, so the queue begins to *shed*: the newest go first (adaptive LIFO), and those that have waited a quarter
-of a second are refused. A refusal costs much less than the new connection that follows a timeout.
+out, so the queue begins to *shed*: the newest go first (adaptive LIFO), and those that have waited for the
+target latency are refused. A refusal costs much less than the new connection that follows a timeout.
 
 This module is compiled (``request_queue.pxd``).
 """
@@ -84,7 +84,10 @@ class RequestQueue:
         # The start time, count and bytes of each entry in flight, the oldest first.
         self._flying: dict[Hashable, tuple[int, int, int]] = {}
         self._count = self._bytes = self._shedding_until_ns = self._timed_out_ns = self._decayed_ns = 0
-        self._completed = 0.0
+        self._completed, self._shed = 0.0, 0
+        # The share of ``busy_count`` in effect, because a slow node may need seconds for that many requests.
+        # It drops with a late answer, and grows as in TCP's slow start.
+        self._share = 1.0
         self._is_due = self._is_polling = False
 
     def is_open(self) -> bool:
@@ -92,7 +95,7 @@ class RequestQueue:
         return not self.waiting and self.has_room()
 
     def has_room(self) -> bool:
-        if self._count < self._busy_count and self._bytes < self._bytes_max:
+        if self._count < self._busy_count * self._share and self._bytes < self._bytes_max:
             return True
         load, now_ns = self._load, monotonic_ns(self._clock)
         age_ns, target_ns = 0, load.target_ns
@@ -101,11 +104,11 @@ class RequestQueue:
             age_ns = now_ns - self._flying[oldest][0]
             if age_ns < _STUCK_TARGETS * target_ns:
                 break
-            self._remove(oldest)
+            self._remove(oldest, now_ns)
         self._decay(now_ns)
         is_late = age_ns > target_ns or bool(self.waiting)
         is_congested = is_late and (load.is_busy or self._node in load.busy_peers)
-        window = self._completed + (self._busy_count if is_congested else self._calm_count)
+        window = self._completed + (self._busy_count * self._share if is_congested else self._calm_count)
         return self._count < window and self._bytes < self._bytes_max
 
     def enter(self, entry: Hashable, count: int, size: int) -> None:
@@ -116,13 +119,16 @@ class RequestQueue:
 
     def leave(self, entry: Hashable) -> None:
         if entry in self._flying:
-            self._decay(monotonic_ns(self._clock))
-            self._completed += self._remove(entry)
+            now_ns = monotonic_ns(self._clock)
+            self._decay(now_ns)
+            self._completed += self._remove(entry, now_ns)
         if self.waiting:
             self.admit_soon()
 
-    def _remove(self, entry: Hashable) -> int:
-        _, count, size = self._flying.pop(entry)
+    def _remove(self, entry: Hashable, now_ns: int) -> int:
+        begun_ns, count, size = self._flying.pop(entry)
+        lateness = max(1.0, (now_ns - begun_ns) / (2.0 * self._load.target_ns))
+        self._share = min(self._share + count / self._busy_count, 1 / lateness**3)
         self._count -= count
         self._bytes -= size
         return count
@@ -159,18 +165,25 @@ class RequestQueue:
     def shed(self, request: Hashable, now_ns: int) -> bool:
         """Refuse a waiting request if its client has left, or its time is over. Returns whether it did."""
         since_ns, expiry_ns = self.waiting[request]
-        is_old = now_ns - since_ns >= STALL_NS
+        is_old = now_ns - since_ns >= self._load.target_ns and now_ns < self._shedding_until_ns
         is_over = now_ns >= expiry_ns or self._owner.has_left(request, since_ns)
-        if not (is_over or (is_old and now_ns < self._shedding_until_ns)):
+        if not (is_over or is_old):
             return False
-        if is_old:
+        if is_old or now_ns - since_ns >= STALL_NS:
             self._timed_out_ns = now_ns if is_over else self._timed_out_ns
             self._shedding_until_ns = min(now_ns + _CALM_NS, self._timed_out_ns + _SHEDDING_MAX_NS)
-            self._load.note("overload")
         del self.waiting[request]
-        self._load.note_shed()
+        if not self._shed:
+            self._loop.call_soon(self._report_shed)
+        self._shed += 1
         self._owner.refuse(request, _OVERLOADED)
         return True
+
+    def _report_shed(self) -> None:
+        count, self._shed = self._shed, 0
+        self._load.note_shed(count)
+        if monotonic_ns(self._clock) < self._shedding_until_ns:
+            self._load.note("overload")
 
     def admit_soon(self) -> None:
         if not self._is_due:

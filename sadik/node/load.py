@@ -101,8 +101,8 @@ class LoadMonitor:
         if waited_ns > 5 * self.target_ns:
             self.note("overload")
 
-    def note_shed(self) -> None:
-        self._shed.value += 1
+    def note_shed(self, count: int = 1) -> None:
+        self._shed.value += count
         self._shed_until_ns = self.clock.monotonic_ns() + 2 * STALL_NS
 
     def is_shedding(self) -> bool:

@@ -21,10 +21,10 @@ def now_ns():
 class Server:
     """A request is the time of its arrival."""
 
-    def __init__(self, patience_s):
+    def __init__(self, patience_s, window=4):
         self.load = LoadMonitor(SimpleNamespace(monotonic_ns=now_ns), lambda: (0, 0), Registry())
         self.load.is_busy, self.patience_ns = True, patience_s * 1e9
-        self.queue = RequestQueue(self, self.load, NodeConfig(), None, 4, 16)
+        self.queue = RequestQueue(self, self.load, NodeConfig(), None, window, 16)
         self.admitted, self.in_time, self.refused = deque(), [], []
 
     def admit(self, request):
@@ -66,6 +66,16 @@ def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, patience_s
         assert "overload" in server.load.bottlenecks()
         await server.offer(0, 1)
         assert server.queue.is_open()
+
+    run(story())
+
+
+def test_goodput_stays_if_the_smallest_window_takes_longer_than_clients_wait():
+    async def story():
+        server = Server(1, window=120)
+        await server.offer(3, 9)
+        await server.offer(3, 3)
+        assert len(server.in_time) == 300
 
     run(story())
 

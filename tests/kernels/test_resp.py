@@ -56,6 +56,22 @@ SAID = [
 
 
 @TWINS
+def test_only_whole_fast_path_commands_are_dropped(twin: Any) -> None:
+    first = command(b"MSet", *[b"\r\n*1"] * 40)
+    data = first + command(b"GET", b"key") + command(b"PING") + b"*2\r\n$3\r\nGET\r\n$-1\r\n\r\n"
+    for cut in range(len(first)):
+        parser = twin.Parser(MIB, MIB)
+        parser.feed(data[:cut])
+        assert (parser.drop_fast(), parser.buffered()) == ("", cut)
+        parser.feed(data[cut:])
+        assert [parser.drop_fast() for _ in range(3)] == ["mset", "get", ""]
+        assert (parser.pull(None, b"", 0), parser.arguments) == (twin.COMMAND, [b"PING"])
+        assert parser.drop_fast() == ""
+        with pytest.raises(ProtocolError):
+            parser.pull(None, b"", 0)
+
+
+@TWINS
 def test_conversation_is_understood_in_one_piece(twin: Any) -> None:
     assert run(twin, ROOMY, [CONVERSATION]) == SAID
 

@@ -253,6 +253,8 @@ def _failures(reports: Mapping[str, Any]) -> Findings:
                 codes[one["code"]] += one["count"]
                 through[name] = None
     advice = "Clients received errors. Check for nodes that are down or slow, and read their logs"
+    if set(codes) == {"BUSY"}:
+        advice = "The nodes refused them because of overload. Let clients back off before they retry"
     missed = sum(one["quorums"]["missed"] + one["quorums"]["refused"] for one in reports.values())
     if failed := codes.total():
         text = f"{counted(failed, 'request')} failed in the last minute on {_listed([*through])}"

@@ -37,6 +37,8 @@ cdef class Batcher:
     cdef public RespInstruments _instruments
     cdef public Pipelines _pipelines
     cdef RequestQueue _queue
+    cdef dict _refused
+    cdef bytes _refusal
     cdef Batch _batch
     cdef BatchRuns _runs
 
@@ -60,5 +62,6 @@ cdef class Batcher:
     cpdef _answer(self, BatchRuns runs, Batch batch, numbers)
 
 
+cdef str _pull_fast(ClientBuffer buffer)
 @cython.locals(buffer=ClientBuffer)
 cdef list _buffers_with_work(list buffers)

@@ -17,6 +17,7 @@ This module is compiled (``batcher.pxd``).
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -128,6 +129,9 @@ class Batcher:
         # A batch that has stayed empty serves the next round.
         self._batch: columns.Batch | None = None
         self._runs: BatchRuns | None = None
+        # The commands that this turn has refused, by name, and their encoded reply.
+        self._refused: dict[str, int] = {}
+        self._refusal = b""
 
     def is_loading(self) -> bool:
         """True until default quorums can be met for the first time. Later each request meets its own."""
@@ -226,24 +230,25 @@ class Batcher:
         """Refuse the fast-path commands at the head of a connection's input. The rest queues again."""
         connection, count = buffer.owner, 0
         may_reply = connection.uses_batch and not (connection.closing or connection.blocked or buffer.waiting)
-        # The parser reports an error again in the connection's next turn.
-        try:
-            while may_reply and not connection.pending and buffer.pull(None, b"", 0) == _COMMAND:
-                words = buffer.arguments or connection.command()
-                if words and (name := words[0][:16].decode("latin-1").lower()) in resp.FAST_PATH:
-                    self._instruments.rejected(name, reply)
-                    count += 1
-                else:
-                    connection.defer([words])
-        except ProtocolError:
-            connection.wake()
-        data = encode(reply, 2) * count
+        while may_reply and not connection.pending and (name := buffer.drop_fast() or _pull_fast(buffer)):
+            if not self._refused:
+                self._refusal = encode(reply, 2)
+                asyncio.get_running_loop().call_soon(self._count_refused, reply)
+            self._refused[name] = self._refused.get(name, 0) + 1
+            count += 1
+        data = self._refusal * count
         sent = buffer.send(data, False) if data else 0
         self._instruments.bytes_out.value += sent
         if sent < len(data):
             connection.send(data[sent:])
         if buffer.buffered() or not buffer.is_fast:
             connection.wake()
+
+    def _count_refused(self, reply: Failure) -> None:
+        while self._refused:
+            name, count = self._refused.popitem()
+            self._instruments.figures[name].rejected += count
+            self._instruments.error(reply, count)
 
     def _run_batch(self, runs: BatchRuns, batch: columns.Batch) -> None:
         """Hand a batch to the coordinator."""
@@ -482,6 +487,20 @@ class Batcher:
             connection.send(encode(reply, 2))
             self._instruments.latency.observe((monotonic_ns(self._clock) - arrived_ns) / 1e9, 1)
         connection.linger_after_replies(text)
+
+
+def _pull_fast(buffer: resp.ClientBuffer) -> str:
+    """Like ``drop_fast``, for input that needs the full parser. Any other command is deferred."""
+    try:
+        if buffer.pull(None, b"", 0) == _COMMAND:
+            words: list[bytes] = buffer.owner.command()
+            if words and (name := words[0][:16].decode("latin-1").lower()) in resp.FAST_PATH:
+                return name
+            buffer.owner.defer([words])
+    except ProtocolError:
+        # The parser reports the error again in the connection's next turn.
+        buffer.owner.wake()
+    return ""
 
 
 def _buffers_with_work(buffers: list[resp.ClientBuffer]) -> list[resp.ClientBuffer]:

@@ -50,6 +50,7 @@ cdef class Parser:
     cdef int drop_command(self) except -1
     cdef int exceed(self, Py_ssize_t missing, str text) except -1
     cdef bint skip(self) noexcept
+    cpdef str drop_fast(self)
     cpdef int pull(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
     cdef int advance(self, Batch batch, bytes prefix, Py_ssize_t room) except -1
     cdef int take_whole(self, Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room) except -1

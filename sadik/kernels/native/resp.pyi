@@ -101,6 +101,13 @@ class Parser:
         Cost: about 50 ns an operation of 100 bytes, 200 ns a call.
         """
 
+    def drop_fast(self) -> str:
+        """Drop the next command without copying its arguments, and return its name in ``FAST_PATH``.
+
+        Other and incomplete commands stay for ``pull``, and the result is empty. So may an irregular command,
+        or one that ``pull`` has begun.
+        """
+
     def buffered(self) -> int:
         """Bytes fed that belong to commands not yet pulled, the one under way included; 0 after an error."""
 

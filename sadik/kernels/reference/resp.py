@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from sadik.errors import ProtocolError
@@ -113,6 +114,15 @@ class Parser:
             self._failure = str(error)
             self._input = bytearray()
             raise
+
+    def drop_fast(self) -> str:
+        trial = Parser(self.bulk_bytes_max, self.request_bytes_max, self.arguments_max)
+        trial.feed(b"" if self._excess else self._input)
+        with suppress(ProtocolError):
+            if (command := trial._command()) and fast_command(command[0]):
+                del self._input[: command[1]]
+                return command[0][0].decode().lower()
+        return ""
 
     def _pull(self, batch: Batch | None, prefix: bytes, room: int) -> int:
         limit = room + (batch.count if batch is not None else 0)
