@@ -179,7 +179,8 @@ class MemoryWatch:
             # A table of the index is copied when it grows. A bucket that is together has only one table.
             statistics, limit = self._node.engine.statistics(), self._node.store.memory
             limit.reserved_bytes = self._order_reserve(max(statistics.large_collections.values(), default=0))
-            own += int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
+            limit.unallocated_bytes = int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
+            own += limit.unallocated_bytes
         others = self._shared.tell(self._node.config.process, own) if self._shared else 0
         bytes_max = self._budget.beside(others)
         if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:

@@ -15,6 +15,7 @@ from sadik.api.overview.usage import longest_queues
 from sadik.env.platforms import resident_bytes
 from sadik.metrics.instruments import SECONDS, CounterChild, HistogramChild
 from sadik.metrics.registry import Registry
+from sadik.storage.engine import count_tombstones
 from sadik.storage.service import SyncService
 
 
@@ -62,6 +63,10 @@ def _storage(node: FullNode) -> MetricTable:
     statistics = node.engine.statistics()
     return {
         "sadik_storage_keys": (statistics.keys, "Keys in the index, with tombstones."),
+        "sadik_tombstones": (
+            count_tombstones(node.engine),
+            "Deleted keys and elements that are not purged yet.",
+        ),
         "sadik_storage_stored_bytes": (statistics.stored_bytes, "Size of the data files."),
         "sadik_storage_live_bytes": (
             max(0, statistics.live_bytes),
@@ -141,7 +146,10 @@ def _process(node: FullNode) -> MetricTable:
             int(node.readiness.ready()),
             "1 while `/ready` is 200: default quorums can be met, and no other node should be asked instead.",
         ),
-        "sadik_memory_bytes": (resident_bytes(), "Memory of the process, without mapped files."),
+        "sadik_memory_bytes": (
+            resident_bytes() + memory.unallocated_bytes,
+            "Memory of the process as its limit counts it: without mapped files, with room for indexes.",
+        ),
         "sadik_memory_max_bytes": (
             memory.bytes_max,
             "The limit on the memory of all processes of the node together; 0 if there is none.",

@@ -364,3 +364,8 @@ class Engine(Protocol):
     def close(self) -> None:
         """Sync, prepare a fast next open, and release the lock. Other calls then raise ``StorageFailed``."""
         ...
+
+
+def count_tombstones(engine: Engine) -> int:
+    """The number of records that are flagged dead; O(spaces)."""
+    return max(0, engine.statistics().keys - sum(map(engine.count, engine.spaces())))

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
+import redis
 
+from sadik.testing import Cluster
 from tests.system.harness import NodeProcess, encode, get, read_reply, running
 
 REFUSED = b"-OOM the memory is full"
@@ -91,3 +95,27 @@ def test_deletes_make_room_once_they_are_forgotten(tmp_path: Path) -> None:
         for number in range(100):
             words = [word for at in range(500) for word in (b"new %d:%d" % (number, at), b"v")]
             assert node.command(b"MSET", *words) == b"+OK"
+
+
+def test_tombstones_that_fill_the_memory_are_counted_and_named() -> None:
+    with Cluster(3, options=["--memory-max", "90MiB"]) as cluster:
+        cluster.kill("n3")
+        nodes, jobs = [cluster.nodes[name] for name in ("n1", "n2")], 0
+
+        def text(node, path):
+            with urlopen(f"http://{node.http}{path}") as answer:
+                return answer.read().decode()
+
+        def metric(node, name):
+            return float(text(node, "/metrics").split(f"\nsadik_{name} ")[1].split()[0])
+
+        with redis.Redis.from_url(f"redis://{nodes[0].resp}") as client, suppress(redis.OutOfMemoryError):
+            while jobs < 2_000_000:
+                with suppress(redis.BusyLoadingError):
+                    client.rpush("queue", *["job"] * 500)
+                    jobs += len(client.lpop("queue", 500))
+                if jobs % 5000 == 0 and metric(nodes[0], "memory_bytes") > 0.87 * (90 << 20):
+                    break
+        assert not metric(nodes[0], "memory_full")
+        assert metric(nodes[0], "tombstones") == pytest.approx(jobs, abs=1000)
+        assert "tombstones, which are purged" in text(nodes[0], "/v1/overview"), jobs

@@ -301,6 +301,7 @@ class Report(TypedDict):
     clock_ahead_ms: int
     cpu: float
     memory_bytes: int
+    tombstones: int
     open_files: int
     open_files_max: int
     limits_hit: list[str]

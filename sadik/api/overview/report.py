@@ -28,6 +28,7 @@ from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.quorums.staleness import OPERATIONS
 from sadik.node.rebalancing.statistics import MoveStatistics
 from sadik.node.repair.oversized import OversizedKey
+from sadik.storage.engine import count_tombstones
 
 TOGETHER_MAX: Final = 16
 """Reports and the overview list at most this many ``together`` buckets, the largest ones."""
@@ -142,6 +143,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     oversized: list[OversizedKey] = []
     conversions: list[ConversionProgress] = []
     backlog: dict[str, Backlog] = {}
+    tombstones: int = 0
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -167,7 +169,8 @@ def report(
         version=sadik.__version__,
         build=BUILD,
         started_ms=started_ms,
-        memory_bytes=resident_bytes(),
+        memory_bytes=resident_bytes() + node.store.memory.unallocated_bytes,
+        tombstones=count_tombstones(node.engine),
         disk_free_bytes=disk.free_bytes if disk else None,
         disk_size_bytes=disk.size_bytes if disk else None,
         clock_ahead_ms=int(node.hybrid.ahead_ms()),

@@ -41,6 +41,7 @@ def report_document(ahead_ms: int, one: NodeReport) -> dict[str, Any]:
         "clock_ahead_ms": one.clock_ahead_ms,
         "cpu": one.recent.cpu,
         "memory_bytes": one.memory_bytes,
+        "tombstones": one.tombstones,
         "disk_free_bytes": one.disk_free_bytes,
         "disk_size_bytes": one.disk_size_bytes,
         "open_files": one.open_files,

@@ -70,6 +70,8 @@ _BOTTLENECKS: Final = {
         "Check its CPU quota, its swap and disk, and other load on its machine",
     ),
 }
+_TOMBSTONE_BYTES: Final = 50
+"""The approximate memory of one tombstone in the index."""
 _BACKLOG_HINTS: Final = 10_000
 _PARTITIONS_SHOWN: Final = 8
 _MINUTE_MS: Final = 60_000
@@ -209,8 +211,13 @@ def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, A
 
 
 def _memory(reports: Mapping[str, Any]) -> Findings:
-    advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
     for name, one in reports.items():
+        advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
+        if (count := one.get("tombstones")) and count * _TOMBSTONE_BYTES > one["memory_bytes"] / 10:
+            advice = (
+                f"It holds {counted(count, 'tombstone')}, which are purged only while all members are up. "
+                "Restart or remove any member that is down, or raise --memory-max"
+            )
         trouble, most = one["status"].get("trouble") or "", one["status"].get("memory_max_bytes")
         if trouble.startswith(FULL):
             text = f"Node {name} is rejecting writes that add data because {trouble.partition('; ')[0]}"

@@ -11,7 +11,7 @@ from sadik.features.processes import whole_nodes
 from sadik.features.processes.whole_nodes import Document, Parts, sums
 from sadik.ids import NodeId
 
-_SUMS: Final = ("cpu", "memory_bytes", "keys", "read_repairs")
+_SUMS: Final = ("cpu", "memory_bytes", "keys", "tombstones", "read_repairs")
 
 
 def whole_entries(entries: Parts, reports: Mapping[NodeId, NodeReport]) -> list[Document]:

@@ -34,12 +34,13 @@ class MemoryLimit:
     Attributes:
         bytes_max: The limit of all processes of the node together; 0 if there is none.
         reserved_bytes: The part of ``used_bytes`` that is kept free for the order of a large collection.
+        unallocated_bytes: That part, and the room for this process's index to grow.
         full_terms: This node's terms of exact partitions whose majority needs a full follower. They refuse
             like a full node, because an entry that no majority takes would stop their reads, too.
     """
 
     def __init__(self) -> None:
-        self.used_bytes = self.reserved_bytes = self.bytes_max = 0
+        self.used_bytes = self.reserved_bytes = self.unallocated_bytes = self.bytes_max = 0
         self.is_full = self.is_overfull = False
         self.full_terms: set[object] = set()
 
