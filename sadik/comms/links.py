@@ -229,12 +229,22 @@ class Links(ABC):
 
     # Views and suspicion.
 
-    def tell_view(self, payload: bytes) -> None:
-        """Send a view on each data link, behind all earlier messages. A new link begins with the latest."""
-        self._view, now_ns = payload, self._clock.monotonic_ns()
+    def tell_view(self, payload: bytes, *, is_lazy: bool = False) -> None:
+        """Send a view on each data link, behind all earlier messages. A new link begins with the latest.
+
+        A lazy view waits for the link's next message or for ``flush_view``. A later view replaces it.
+        """
+        self._view = payload
         self.outbox.write()
-        for link in self._up[DATA].values():
-            link.ping(now_ns, payload)
+        self.outbox.outdated = dict.fromkeys(self._up[DATA].values(), payload)
+        if not is_lazy:
+            self.flush_view()
+
+    def flush_view(self) -> None:
+        outdated, self.outbox.outdated = self.outbox.outdated, {}
+        for link, view in outdated.items():
+            if not link.ended:
+                link.ping(self._clock.monotonic_ns(), view)
 
     def find_overdue(self, now_ns: int) -> list[NodeId]:
         """Probe the silent nodes, and return the overdue ones. Call this at least once a tick."""

@@ -20,6 +20,7 @@ cdef class Outbox:
     cdef bint _is_postponed
     cdef readonly object clock
     cdef public frozenset far
+    cdef public dict outdated
 
     @cython.locals(writer=Writer, links=dict, link=Link)
     cpdef send(self, node, int kind, request, parts, int lane=*)
@@ -35,6 +36,7 @@ cdef class Outbox:
 cdef class MessageDelivery:
     cdef readonly Inbox inbox
     cdef readonly dict handlers
+    cdef public object before_next
     cdef Outbox _outbox
     cdef object _take, _call_soon
     cdef list _steps

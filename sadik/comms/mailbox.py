@@ -25,6 +25,8 @@ BatchHandler = Callable[[list[tuple[NodeId, Frame]]], None]
 
 _DATA: Final = DATA
 _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
+_GOSSIP: Final = frozenset((Kind.GOSSIP, Kind.GOSSIP | REPLY))
+"""These may overtake a view, because their news could also come by way of a third node."""
 _ANSWERED: Final = Kind.SETS, Kind.READS, Kind.FORWARD, Kind.NEWS, Kind.CALLS
 """The requests of the data path. A node that is well answers each at once."""
 _IS_ANSWERED: Final = tuple([kind in _ANSWERED for kind in range(256)])
@@ -38,6 +40,7 @@ class Outbox:
 
     Attributes:
         far: Nodes in other sites. Frames for them are compressed if the link is slow.
+        outdated: The links that must carry a view before their next message, each with that view.
         call_soon: Runs a step soon, never within the call. It must be set before a link is up.
         inbox: Messages that wait to be handed out. It must be set before a link is up, too.
     """
@@ -50,6 +53,7 @@ class Outbox:
         clock: Clock,
     ) -> None:
         self.far: frozenset[NodeId] = frozenset()
+        self.outdated: dict[Link, bytes] = {}
         self._payload_bytes_max = payload_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._up = up
@@ -74,6 +78,8 @@ class Outbox:
         link = links.get(node)
         if link is None:
             return False
+        if self.outdated and link in self.outdated and kind not in _GOSSIP:
+            link.ping(monotonic_ns(self.clock), self.outdated.pop(link))
         writer = link.writer
         if not writer.held_bytes:
             if not (self._writing or self._holds or self._is_postponed):
@@ -147,6 +153,7 @@ class MessageDelivery:
     Attributes:
         inbox: Messages that the links have brought since the last turn.
         handlers: By kind, the function that gets all messages of that kind in one call.
+        before_next: Called once, before the next messages are handed out.
     """
 
     def __init__(
@@ -157,6 +164,7 @@ class MessageDelivery:
     ) -> None:
         self.inbox = frames.Inbox(self._on_input)
         self.handlers: dict[int, BatchHandler] = {}
+        self.before_next: Callable[[], None] | None = None
         self._outbox = outbox
         self._take = take
         self._call_soon = call_soon
@@ -209,6 +217,9 @@ class MessageDelivery:
         keep that order.
         """
         batches, others = self.inbox.take()
+        if self.before_next is not None and (batches or {one[2].kind for one in others} - _GOSSIP):
+            before, self.before_next = self.before_next, None
+            before()
         for at in range(1, len(batches)):
             if _AHEAD_OF.get(batches[at][0]) == batches[at - 1][0]:
                 batches[at - 1], batches[at] = batches[at], batches[at - 1]

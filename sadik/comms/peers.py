@@ -159,6 +159,10 @@ class Peers:
     def flush(self) -> None:
         self._outbox.flush()
 
+    def before_next_messages(self, step: Callable[[], None] | None) -> None:
+        """Set ``MessageDelivery.before_next``."""
+        self._delivery.before_next = step
+
     def is_silent(self, node: NodeId) -> bool:
         """Check whether a connected node takes longer than usual to answer."""
         return self._outbox.is_silent(node)

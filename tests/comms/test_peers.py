@@ -496,3 +496,23 @@ def test_long_message_of_an_error_is_cut() -> None:
         assert len(str(caught.value)) == 1000
 
     run(story)
+
+
+def test_lazy_views_are_coalesced_and_keep_their_place_among_messages() -> None:
+    async def story(two: PeerPair) -> None:
+        seen, (sender, receiver) = [], two.transports
+
+        def on_view(node, payload):
+            two.b.deliver()
+            two.b.before_next_messages(partial(seen.append, payload))
+
+        receiver.take_view = on_view
+        two.b.on_batch(Kind.SETS, lambda batch: seen.extend(frame.payload for _, frame in batch))
+        two.send(Kind.SETS, b"before")
+        for view in (b"replaced", b"view"):
+            sender.tell_view(view, is_lazy=True)
+        two.send(Kind.SETS, b"after")
+        await until(lambda: b"after" in seen)
+        assert seen == [b"before", b"view", b"after"]
+
+    run(story)

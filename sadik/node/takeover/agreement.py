@@ -36,12 +36,14 @@ class Change(Enum):
     """This node is passed over, so nobody waits for it."""
 
 
-def merged(epochs: Mapping[NodeId, int], others: Mapping[NodeId, int]) -> dict[NodeId, int]:
+def merged(epochs: dict[NodeId, int], others: Mapping[NodeId, int]) -> dict[NodeId, int]:
     """The greater epoch of each node, in the order of the names."""
+    if others.items() <= epochs.items():
+        return epochs
     return {node: max(epochs.get(node, 0), others.get(node, 0)) for node in sorted({*epochs, *others})}
 
 
-def passing_over(epochs: Mapping[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
+def passing_over(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
     """The epochs in which some further nodes are passed over."""
     return merged(epochs, {node: epochs.get(node, 0) | 1 for node in nodes})
 

@@ -13,11 +13,17 @@ from sadik.node.coordinator.routing import Topology
 from sadik.node.takeover.messages import Terms, ToldView
 
 
+def reached_by(views: Collection[ToldView]) -> set[NodeId]:
+    """The nodes that the sender of any of the views reaches."""
+    return set[NodeId]().union(*[view.reached for view in views])
+
+
 def distances(down: Collection[NodeId], views: Collection[ToldView], node_count: int) -> dict[NodeId, int]:
     """The number of hops to each node in ``down`` that the sender of one of the views can reach."""
-    found = {}
+    found, reached = {}, reached_by(views if down else ())
+    reports = [view.distances for view in views if view.distances]
     for node in down:
-        paths = [1 if node in view.reached else view.distances.get(node, node_count) for view in views]
+        paths = [1] if node in reached else [one.get(node, node_count) for one in reports]
         if (hops := 1 + min(paths, default=node_count)) < node_count:
             found[node] = hops
     return found

@@ -18,7 +18,7 @@ from sadik.node.takeover.absence import STARTS, Absence
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import SiteOrder, Terms, ToldView
-from sadik.node.takeover.reachability import distances, topology_of
+from sadik.node.takeover.reachability import distances, reached_by, topology_of
 
 
 class Situation(NamedTuple):
@@ -27,6 +27,7 @@ class Situation(NamedTuple):
     Attributes:
         up, down: The other nodes of the layout.
         reached: Those of ``up`` that are not overdue.
+        is_last_primary: Tells whether some key of this node has no other primaries than the given nodes.
         modes_digest: ``Terms.buckets``.
         linking_ns: The time within which a link to a healthy node comes up.
         grace_ns: The time for which gained keys wait for a demoted node.
@@ -45,6 +46,7 @@ class Situation(NamedTuple):
     down: list[NodeId]
     reached: list[NodeId]
     is_silent: Callable[[NodeId], bool]
+    is_last_primary: Callable[[Collection[NodeId]], bool]
     modes: Mapping[bytes, Mode]
     modes_digest: int
     linking_ns: int
@@ -132,7 +134,7 @@ class Scope:
         return Terms(self.heard, now.view.layout.mark, now.modes_digest)
 
     def _members(self, view: View) -> Collection[NodeId]:
-        return view.nodes
+        return frozenset(view.nodes)
 
     # Other nodes.
 
@@ -150,10 +152,10 @@ class Scope:
         suspects = [one for one in up if one not in now.reached]
         # The links of a node that starts or wakes come and go one by one, while all other nodes are well.
         is_in, last = not self.is_passed_over, agreement.choice.view
+        reached = reached_by([agreement.told[one] for one in now.up] if down else ())
         for node in down:
             was_up = node in last.nodes and last.up[last.nodes.index(node)]
-            is_reached = any(node in agreement.told[one].reached for one in now.up)
-            if (is_in and now.is_sure and was_up) or (now.up and not is_reached):
+            if (is_in and now.is_sure and was_up) or (now.up and node not in reached):
                 suspects.append(node)
         awaited = [*down, *(agreement.lagging(members) if agreement.earlier and is_in else ())]
         self._awaited = {node: self._awaited.get(node, now.now_ns) for node in awaited}
@@ -192,7 +194,7 @@ class Scope:
         if not now.view.alone and (is_unwell or not self._is_in_touch(now, members)):
             self.absence.note_unwell(now.now_ns)
         elif self.is_passed_over and (
-            self._is_needed(members) or self.absence.is_over(now.now_ns, is_behind=now.is_behind)
+            self._is_needed(now, members) or self.absence.is_over(now.now_ns, is_behind=now.is_behind)
         ):
             self.heard = merged(self.heard, {self._me: epoch + 1})
             self.absence.end(now.now_ns)
@@ -208,11 +210,12 @@ class Scope:
             if node in now.reached
         )
 
-    def _is_needed(self, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, now: Situation, members: Collection[NodeId]) -> bool:
         """Whether some key may have no primary that is in."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
-        demoted = {*map(node_of, filter(self.agreement.terms.is_passed_over, others))}
-        return len(demoted) >= min(2, len({*map(node_of, others)}))
+        demoted = list(filter(self.agreement.terms.is_passed_over, others))
+        are_many = len({*map(node_of, demoted)}) >= min(2, len({*map(node_of, others)}))
+        return are_many and now.is_last_primary(demoted)
 
 
 class SiteScope(Scope):
@@ -275,7 +278,7 @@ class SiteScope(Scope):
             return False
         return not now.reached or super()._is_in_touch(now, members)
 
-    def _is_needed(self, members: Collection[NodeId]) -> bool:
+    def _is_needed(self, now: Situation, members: Collection[NodeId]) -> bool:
         """A site may have only two replicas of a key. Another site serves while all of them are starting."""
         others = [node for node in members if node_of(node) != node_of(self._me)]
         return not self.is_starting and (not others or any(map(self.agreement.terms.is_passed_over, others)))

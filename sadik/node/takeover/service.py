@@ -31,6 +31,7 @@ from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
 from sadik.node.coordinator.waking import TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
+from sadik.node.quorums.selection import mask_of
 from sadik.node.repair.hints import HintStore
 from sadik.node.takeover.absence import OVERLOADED, SLOW, SUSPECTED
 from sadik.node.takeover.agreement import Change, passing_over
@@ -50,6 +51,8 @@ _POLL_S: Final = 0.004
 """The time between two looks while commands wait, or earlier updates are under way."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
+_WINDOW_VIEWS: Final = 256
+"""Views are coalesced until the next tick once this tick's steps, times the nodes, exceed this number."""
 
 _Scope = TypeVar("_Scope", bound=Scope)
 
@@ -120,7 +123,7 @@ class Takeover:
         self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
-        self._is_refilling = False
+        self._is_refilling, self._work = False, 0
         links.take_view = self._on_told
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
@@ -207,18 +210,20 @@ class Takeover:
 
     def on_tick(self, now_ns: int) -> None:
         self._note_stall(now_ns)
-        self._ticked_ns = now_ns
+        self._ticked_ns, self._work = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
         is_anyone_out = any(one.agreement.choice.passed_over or one.is_passed_over for one in self._scopes)
         self._compare_speed()
         has_news = (
-            self._is_slow
+            self._is_stale
+            or self._is_slow
             or self._batches.overload()
             or (self._told and self._told.is_busy) != self._load.is_busy
         )
         if is_anyone_out or overdue or self._overdue or not self._is_settled or has_news:
             self._overdue = overdue
             self._update()
+        self._links.flush_view()
         if self._overdue:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
 
@@ -269,12 +274,19 @@ class Takeover:
         told, before = decoded(payload, ToldView), self._agreement.told.get(node)
         self._backdating.merge_fence(told.fence, told.changes)
         self._overdue = [one for one in self._overdue if one != node]
-        if self._cluster.hear(node, told) | (self._site.hear(node, told) and self._site in self._scopes):
+        is_demoted = self._cluster.hear(node, told)
+        is_demoted |= self._site.hear(node, told) and self._site in self._scopes
+        if is_demoted:
             self._waking.probe()
         is_news = before is not None and not told.terms.has_facts_of(before.terms)
         if is_news and not told.terms.has_facts_of(self._agreement.terms):
             self._members.catch_up(node)
-        self._update(is_told=True)
+        if is_demoted or self._work <= _WINDOW_VIEWS:
+            # The inbox may have replies that came after a deferred view.
+            self._update(is_told=not self._is_stale)
+        else:
+            self._is_stale = True
+            self._peers.before_next_messages(self._update)
 
     def _note_mode(self, name: bytes) -> bool:
         """Note how a bucket chooses its coordinators; True if that has changed."""
@@ -309,6 +321,8 @@ class Takeover:
         try:
             while self._is_stale:
                 self._is_stale = False
+                self._peers.before_next_messages(None)
+                self._work += len(self._view.nodes)
                 self._step(is_told)
         finally:
             self._is_updating = False
@@ -355,6 +369,7 @@ class Takeover:
             down=self._others(are_up=False),
             reached=[node for node in up if node not in self._overdue],
             is_silent=self.is_silent,
+            is_last_primary=self._is_last_primary,
             modes=self._modes,
             modes_digest=self._modes_digest,
             linking_ns=linking_ns,
@@ -367,6 +382,14 @@ class Takeover:
             degraded=self._degraded(),
             is_mixed=self.has_earlier_version,
         )
+
+    def _is_last_primary(self, demoted: Collection[NodeId]) -> bool:
+        view = self._view
+        if len(view.nodes) <= len(demoted) + 1 or not view.layout.is_settled:
+            return True
+        is_out = mask_of(view.nodes, {*demoted, self._me})
+        tables = [view.targets(copies).primaries for copies in self._buckets.copies()]
+        return any(is_out[one[(one == view.me).any(axis=1)]].all(axis=1).any() for one in tables)
 
     def _note_terms(self, scope: Scope, before: Terms, now: Situation) -> None:
         terms, is_site = scope.agreement.terms, scope is self._site
@@ -457,7 +480,7 @@ class Takeover:
         )
         if told != self._told:
             self._told = told
-            self._links.tell_view(encode(told))
+            self._links.tell_view(encode(told), is_lazy=self._work > _WINDOW_VIEWS)
 
     def _publish(self, now: Situation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
@@ -507,12 +530,10 @@ class Takeover:
 
     def _report_health(self, is_mixed: bool) -> None:
         agreement = self._agreement
-        views = [one for node, one in agreement.told.items() if node not in self._overdue]
-        suspected = frozenset(
-            node
-            for node in (() if is_mixed else agreement.choice.passed_over)
-            if node in self._overdue
-            or any(node not in one.reached and one is not agreement.told.get(node) for one in views)
-        )
+        demoted = trusted = frozenset() if is_mixed else agreement.choice.passed_over
+        for node, told in agreement.told.items():
+            if trusted and node not in self._overdue:
+                trusted = trusted.intersection((node, *told.reached))
+        suspected = demoted - trusted.difference(self._overdue)
         newly, self._suspected = suspected - self._suspected, suspected
         self.on_health(self._health.degraded | self._health.troubled, newly)

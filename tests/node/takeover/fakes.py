@@ -33,7 +33,7 @@ def view_of(nodes, down=(), mark=1):
         alone=tuple(nodes) == ("a",),
         sites=(0,) * len(nodes),
         site_names=("default",),
-        layout=SimpleNamespace(mark=mark),
+        layout=SimpleNamespace(mark=mark, is_settled=False),
     )
 
 
@@ -51,6 +51,9 @@ class FakePeers:
 
     def serve(self, kind, handler):
         self.handler = handler
+
+    def before_next_messages(self, step):
+        self.before_next = step
 
     def deliver(self):
         self.deliveries += 1

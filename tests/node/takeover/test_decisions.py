@@ -77,7 +77,10 @@ class Scripted:
     def overload(self):
         return self.is_overloaded
 
-    def tell_view(self, payload):
+    def flush_view(self):
+        pass
+
+    def tell_view(self, payload, is_lazy):
         self.told = decoded(payload, ToldView)
 
     def on_routes(self, routes):
@@ -474,3 +477,22 @@ async def test_a_view_that_arrives_while_routes_are_published_is_adopted_at_once
     node.on_routes = on_routes
     node.hear("b", {"c": 1})
     assert node.demoted == "cd"
+
+
+@pytest.mark.parametrize("then", ["message", "tick", "demotion"])
+@in_virtual_time
+async def test_a_flood_of_views_is_applied_together_before_it_can_matter(then):
+    node = await healthy("abcde")
+    for _ in range(100):
+        node.hear("b")
+    node.hear("b", {"c": 1})
+    assert not node.demoted
+    deliveries = node.peers.deliveries
+    if then == "message":
+        node.peers.before_next()
+    elif then == "tick":
+        await node.tick()
+    else:
+        node.hear("d", {"a": 3})
+    assert node.demoted == ("ac" if then == "demotion" else "c")
+    assert (node.peers.before_next, node.peers.deliveries) == (None, deliveries)

@@ -1,0 +1,42 @@
+"""Takeover in clusters with many more nodes than replicas."""
+
+import pytest
+
+from benchmarks.compare.large_simulation import simulate
+from sadik.node.takeover.service import Takeover
+from sadik.sim.testbed import measure, steady
+
+pytestmark = pytest.mark.deep
+
+
+def test_the_views_of_a_cluster_grow_no_faster_than_its_links(monkeypatch):
+    counts, on_told = [], Takeover._on_told
+
+    def count(self, node, payload):
+        counts[-1] += 1
+        on_told(self, node, payload)
+
+    monkeypatch.setattr(Takeover, "_on_told", count)
+    for nodes in (9, 18):
+        counts.append(0)
+        simulate(nodes, print)
+    assert counts[1] < 4.5 * counts[0]
+
+
+@pytest.mark.parametrize(("dead", "is_damped"), [((2, 5), True), ((1, 2), False)])
+def test_a_node_that_keeps_stalling_stays_demoted_unless_a_key_has_no_other_primary(dead, is_damped):
+    async def story(bed):
+        for number in dead:
+            bed.nodes[number].kill()
+        await bed.sleep(4)
+        stalling, returns = bed.nodes[0], []
+        for _ in range(4):
+            stalling.pause()
+            await bed.sleep(1.2)
+            assert stalling.name in bed.demoted()
+            stalling.resume()
+            await bed.sleep(0.7)
+            returns.append(stalling.name not in bed.demoted())
+        assert returns == [not is_damped] * 4
+
+    measure(story, steady(nodes=8, zones=3))
