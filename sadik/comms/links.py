@@ -111,7 +111,7 @@ class Links(ABC):
         self.identity = identity
         self._up: tuple[dict[NodeId, Link], ...] = tuple({} for _ in LANES)
         self.outbox = Outbox(self._up, payload_bytes_max, config.peer_queue_bytes_max, clock)
-        self.is_silent = self.outbox.is_silent
+        self.is_silent, self.flush_view = self.outbox.is_silent, self.outbox.flush_view
         self.limits = TimeLimits(self._up[DATA])
         self.payload_bytes_max = payload_bytes_max
         self._keys = keys_of(secret, old_secret)
@@ -239,12 +239,6 @@ class Links(ABC):
         self.outbox.outdated = dict.fromkeys(self._up[DATA].values(), payload)
         if not is_lazy:
             self.flush_view()
-
-    def flush_view(self) -> None:
-        outdated, self.outbox.outdated = self.outbox.outdated, {}
-        for link, view in outdated.items():
-            if not link.ended:
-                link.ping(self._clock.monotonic_ns(), view)
 
     def find_overdue(self, now_ns: int) -> list[NodeId]:
         """Probe the silent nodes, and return the overdue ones. Call this at least once a tick."""

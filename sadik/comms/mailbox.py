@@ -125,6 +125,13 @@ class Outbox:
                 link.has_request = False
                 link.silence.expect(monotonic_ns(self.clock))
 
+    def flush_view(self) -> None:
+        """Send the view on all links that still lack it."""
+        outdated, self.outdated = self.outdated, {}
+        for link, view in outdated.items():
+            if not link.ended:
+                link.ping(monotonic_ns(self.clock), view)
+
     def is_silent(self, node: NodeId) -> bool:
         """Check whether a connected node takes longer than usual to answer."""
         links = self._up[_DATA]
