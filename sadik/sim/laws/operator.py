@@ -111,7 +111,18 @@ class Operator:
                 return await begin() or f"{node} still lacks data"
             return "" if is_over else f"the repair by {node} does not end"
 
-        return await self.wait_for(begin) or await self.wait_for(is_running)
+        if obstacle := await self.wait_for(begin):
+            return obstacle
+        copied = 0
+        for _ in range(_ATTEMPTS):
+            if not (obstacle := await self.wait_for(is_running)):
+                break
+            # A repair may copy pages as slowly as a move.
+            status = await self.ask("GET", "/v1/repair", node=node)
+            if not status.ok or status.document["bytes"] == copied:
+                break
+            copied = status.document["bytes"]
+        return obstacle
 
     async def layout_nodes(self) -> list[str] | None:
         """The nodes of the layout, once it has settled everywhere; None if it does not."""
