@@ -57,6 +57,7 @@ class FakeAdministration:
             "is_open": False,
             "limits_hit": [],
             "bottlenecks": {},
+            "tombstones": 0,
             "certificate_ends_ms": None,
             "resp_cluster": "",
             "resp_cluster_is_local": False,
