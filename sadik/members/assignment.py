@@ -301,6 +301,8 @@ def put_in_order(rows: Matrix, scores: npt.NDArray[np.uint64], shuffled: Sequenc
                 below if below.any() else counts < high,
                 takers,
             )
+            # The nodes above and those below may be in groups that share no partition.
+            chain = chain or shortest_chain(above, counts < high, takers)
             assert chain, "an even choice exists"
             for giver, taker in pairwise(chain):
                 held = np.nonzero((rest[:, 0] == giver) & (rest[:, 1:] == taker).any(axis=1))[0]

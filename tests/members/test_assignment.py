@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sadik.ids import NodeId
-from sadik.members.assignment import place
+from sadik.members.assignment import place, put_in_order
 from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
@@ -238,3 +238,13 @@ def test_zone_that_is_full_of_the_wrong_hosts_gives_one_up() -> None:
     layout = Layout(2, 8, 4, after, place(after, 8, 4, before=(names, rows)))
     assert distinct(layout, hosts_of(layout)) == [3] * 8
     assert (layout.assignment < 3).sum(axis=1).tolist() == [1] * 8
+
+
+def test_groups_of_nodes_that_share_no_partition_are_ordered_each_by_itself():
+    """With few copysets, a node above its share may have no path to any node below its share."""
+    rng = np.random.default_rng(1)
+    for _ in range(300):
+        rows = np.array([8 * group + rng.permutation(8)[:3] for group in range(8) for _ in range(8)])
+        put_in_order(rows, np.zeros((len(rows), 64), np.uint64), range(len(rows)), 64)
+        held, first = (np.bincount(part.ravel(), minlength=64) for part in (rows, rows[:, 0]))
+        assert (abs(3 * first - held) < 3).all()
