@@ -232,11 +232,13 @@ def sadik(directory: Path) -> Iterator[Store]:
 
 
 @contextmanager
-def valkey(directory: Path, program: str) -> Iterator[Store]:
-    """The third master is the victim. It is a replica after the last fault, which is ``freeze``."""
-    ports, started = free_ports(12), []
+def valkey_cluster(
+    directory: Path, program: str, count: int, replicas: int
+) -> Iterator[tuple[list[int], list[int]]]:
+    """Start a cluster of ``count`` processes. Gives their ports and process ids, the masters first."""
+    ports, started = free_ports(2 * count), []
     with ExitStack() as stack:
-        for port, bus in zip(ports[:6], ports[6:], strict=True):
+        for port, bus in zip(ports[:count], ports[count:], strict=True):
             (data := directory / str(port)).mkdir()
             options = f"--port {port} --cluster-port {bus} --bind 127.0.0.1 --appendonly yes --logfile log "
             options += "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-require-full-coverage no"
@@ -244,15 +246,23 @@ def valkey(directory: Path, program: str) -> Iterator[Store]:
             stack.callback(started[-1].kill)
             wait_for("Valkey runs", lambda data=data: "Ready to accept" in (data / "log").read_text())
         create = [program.replace("-server", "-cli"), "--cluster", "create", "--cluster-yes"]
-        addresses = [f"127.0.0.1:{port}" for port in ports[:6]]
-        subprocess.run([*create, *addresses, "--cluster-replicas", "1"], check=True, capture_output=True)
-        victim = stack.enter_context(redis.Redis(port=ports[2]))
+        addresses = [f"127.0.0.1:{port}" for port in ports[:count]]
+        subprocess.run(
+            [*create, *addresses, "--cluster-replicas", str(replicas)], check=True, capture_output=True
+        )
+        yield ports[:count], [process.pid for process in started]
+
+
+@contextmanager
+def valkey(directory: Path, program: str) -> Iterator[Store]:
+    """The third master is the victim. It is a replica after the last fault, which is ``freeze``."""
+    with valkey_cluster(directory, program, 6, 1) as (ports, processes), redis.Redis(port=ports[2]) as victim:
 
         def settle() -> None:
             wait_for("a replica follows", lambda: victim.info().get("slave0", {}).get("state") == "online")
             time.sleep(5)
 
-        yield Store([("127.0.0.1", ports[0])], pauses_of(lambda: started[2].pid), settle)
+        yield Store([("127.0.0.1", ports[0])], pauses_of(lambda: processes[2]), settle)
 
 
 def measure(name: str, store: Store, faults: list[str], seconds: float) -> dict[str, list[Outcome]]:

@@ -10,7 +10,7 @@ from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.coordinator.touched cimport TouchedKeys
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
-cdef int _REFUSED, _ASIDE, _FAR, _UPDATED, _HERE, _ASKING
+cdef int _REFUSED, _ASIDE, _FAR, _UPDATED, _HERE, _OTHER, _ASKING
 cdef int64_t _TIMEOUT_MS_MAX
 cdef object _CLIENT, _ASKED
 
@@ -39,7 +39,7 @@ cdef class Batches:
     cpdef run(self, Flight flight, source)
     @cython.locals(batch=Batch)
     cdef bint _admit(self, Flight flight) except -1
-    @cython.locals(found=int, last_rules=tuple, span=BatchSpan)
+    @cython.locals(found=int, routed=int, last_rules=tuple, span=BatchSpan)
     cpdef route(self, Flight flight, source)
     cdef _rules_of(self, bucket, options)
     cdef _apply(self, Flight flight, source)

@@ -4,7 +4,7 @@ The way is the same for batches of clients and for batches that other nodes forw
 size. Kernels do the work for each operation.
 
 - *Route*: one of its primaries coordinates each operation. If that is another node, the operation is sent
-  there. An operation that cannot get its quorum now is refused before anything is done.
+  there, except for ``direct_reads.py``. An operation that cannot get its quorum now is refused at once.
 - *Apply*: the local replica does its part first.
 - *Ask*: ``quorum_tracker.py`` sends each node its share, counts the replies, and answers.
 
@@ -36,7 +36,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, quorum
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketProperties
-from sadik.node.coordinator import refusals
+from sadik.node.coordinator import direct_reads, refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.flight import Done, Flight
@@ -69,6 +69,7 @@ _TIMEOUT_MS_MAX: Final = TIMEOUT_MS_MAX
 _CLIENT: Final = quorum.CLIENT
 _ASKED: Final = quorum.ASKED
 _HERE: Final = columns.HERE
+_OTHER: Final = columns.OTHER
 _ASKING: Final = columns.ASKING
 _REFUSED: Final = quorum.SHORT | quorum.STRANGE
 _ASIDE: Final = quorum.ASIDE
@@ -304,9 +305,12 @@ class Batches:
                         first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
                     )
                 continue
-            found |= flight.tally.route(
+            routed = flight.tally.route(
                 span.first, span.stop, table, r, w, pr, pw, source, flight.are_updates, next_w, next_pw
             )
+            if source == _CLIENT and not routed & _FAR and options is None and flight.batch.has_place(_OTHER):
+                direct_reads.choose(flight, span, self.routes, self._store)
+            found |= routed
         flight.is_far |= found & _FAR != 0
         if found & _UPDATED:
             flight.routes = self.routes

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Sequence
 from itertools import dropwhile, takewhile
 
@@ -13,19 +14,21 @@ import numpy as np
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.env.policy_guard import PolicyGuard
-from sadik.errors import Unavailable
+from sadik.errors import ProtocolError, Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
-from sadik.kernels import quorum, versions
+from sadik.kernels import packets, quorum, versions
 from sadik.members.view import View
 from sadik.node.buckets.properties import are_updates_anywhere
-from sadik.node.coordinator import refusals
+from sadik.node.coordinator import direct_reads, refusals
 from sadik.node.coordinator.flight import Flight, ReplicaRequest
 from sadik.node.coordinator.merged_reads import find_deleted_collections, show_merged
 from sadik.node.coordinator.read_repair import ReadRepair, find_stale, learn_differences, repair_own
 from sadik.node.data.items import READ_REPAIR, Item, encode_items
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
+
+log = logging.getLogger("sadik.coordinator")
 
 Decide = Callable[[Flight, list[int]], None]
 """A callback that answers the decided runs of a batch."""
@@ -50,15 +53,26 @@ class DivergentReads:
         self._instruments = instruments
         self._run, self._keep_hint = run, keep_hint
 
-    def learn(self, request: ReplicaRequest, payload: bytes, flying: Iterable[Flight]) -> bytes:
-        """Merge the sets by which a replica differs. Returns a byte for each read: 1 if the answer counts.
+    def learn(self, request: ReplicaRequest, payload: bytes, flying: Iterable[Flight]) -> bytes | None:
+        """Merge the sets by which a replica differs. Returns ``good`` of ``QuorumTracker.settle``.
 
         Args:
             flying: The batches under way, the oldest first.
         """
-        flight, underway = request.flight, self._underway_before(request.flight, flying)
+        flight, count = request.flight, len(request.index) // 4
+        try:
+            found = packets.decode_differences(payload, count) if payload else []
+        except ProtocolError as error:
+            log.warning("node %s: %s", request.node, error)
+            flight.reasons.append((request.node, "its answer is malformed"))
+            return bytes(count)
+        if flight.fetched is not None:
+            found = direct_reads.take_first_answers(flight, request.index, found)
+        if not found:
+            return None
+        underway = self._underway_before(flight, flying)
         good = learn_differences(
-            flight, request.node, request.index, payload, self._store, self._instruments, underway
+            flight, request.node, request.index, found, self._store, self._instruments, underway
         )
         if flight.merged and flight.batch.writes:
             self._adopt_counters(flight, flying)
@@ -87,6 +101,9 @@ class DivergentReads:
         if oldest is None:
             return 0
         return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.begun_ns) // 1_000_000 - 1)
+
+    def answer_direct(self, flight: Flight, runs: list[int]) -> None:
+        direct_reads.answer_direct(flight, runs, self._store)
 
     def show(self, flight: Flight, runs: list[int], decide: Decide) -> bool:
         """Answer reads with the merge of all replicas that have answered.

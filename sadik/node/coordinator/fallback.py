@@ -8,8 +8,10 @@ key only while its node holds all that the actor has minted for the key.
 from __future__ import annotations
 
 import logging
+from array import array
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import accumulate
 
 import numpy as np
 
@@ -199,12 +201,12 @@ class FallbackCoordinator(DotSource):
 
 def read_batch_of(sets: Sequence[bytes]) -> ReadBatch:
     """Pack version sets as an engine's ``ReadBatch``. An empty set stands for an absent key."""
-    offsets = np.concatenate(([0], np.cumsum([len(one) for one in sets], dtype=np.int64)))
+    offsets = array("q", accumulate(map(len, sets), initial=0))
     return ReadBatch(
         len(sets),
-        bytearray(STORED if one else ABSENT for one in sets),
+        bytearray([STORED if one else ABSENT for one in sets]),
         b"".join(sets),
-        bytearray(offsets.astype(np.int64).tobytes()),
+        bytearray(offsets),
     )
 
 

@@ -11,7 +11,7 @@ cdef class Flight:
     cdef public object stops, done, options, stored, began, deferred, shown
     cdef public bint is_fallback, is_far, is_part, is_internal, are_updates
     cdef public Py_ssize_t open, size
-    cdef public dict merged, theirs
+    cdef public dict fetched, merged, theirs
     cdef public list answered, reasons, held_runs
     cdef public object routes
     cdef public Tally tally

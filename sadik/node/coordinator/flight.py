@@ -55,6 +55,7 @@ class Flight:
         open: The number of requests to other nodes, and to the local disk, that have not ended.
         size: An estimate of the bytes that the batch holds.
         deferred: Reads that far replicas have not been sent yet.
+        fetched: By direct read, the first set that a replica has sent; None without such reads.
         merged: By read, the merge of all answers with the set that the read saw, if replicas know more.
         shown: By read that has a late answer, the set that its client saw; None once it counts as stale.
         theirs: By node and operation, the node's set if it differs; None if the node cannot read it.
@@ -86,6 +87,7 @@ class Flight:
         self.is_fallback = self.is_far = self.is_part = self.is_internal = self.are_updates = False
         self.open = self.size = 0
         self.deferred: DeferredReads | None = None
+        self.fetched: dict[int, bytes] | None = None
         self.merged: dict[int, bytes] = {}
         self.shown: dict[int, bytes | None] | None = None
         self.theirs: dict[NodeId, dict[int, bytes | None]] = {}
@@ -104,6 +106,8 @@ class Flight:
 
         Replicas compare their sets with this one. It is ``b""`` if it cannot be read.
         """
+        if self.fetched and index in self.fetched:
+            return self.fetched[index]
         stored = self.stored
         if stored is None or index >= stored.taken or stored.status[index] != STORED:
             return b""

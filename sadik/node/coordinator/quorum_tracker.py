@@ -331,7 +331,7 @@ class QuorumTracker:
             if flight.deferred is not None:
                 self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
             good = None
-            if payload := frame.payload:
+            if (payload := frame.payload) or flight.fetched is not None:
                 # These sets may be much larger than the local ones, and stay until the batch ends.
                 flight.size += len(payload)
                 self.bytes_held += len(payload)
@@ -407,6 +407,8 @@ class QuorumTracker:
     def _answer(self, flight: Flight, runs: list[int]) -> None:
         tally = flight.tally
         missed = tally.missed
+        if flight.fetched is not None:
+            self.differences.answer_direct(flight, runs)
         if missed:
             refusals.set_quorum_errors(flight, self.view, runs)
         if flight.merged and not flight.is_internal and not self.differences.show(flight, runs, self.decide):

@@ -13,12 +13,13 @@ from typing import NamedTuple
 import numpy as np
 
 from sadik.env.policy_guard import PolicyGuard
-from sadik.errors import ProtocolError, SadikError, StorageError
+from sadik.errors import SadikError, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import packets, replica, typed, versions
+from sadik.kernels import replica, typed, versions
 from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
+from sadik.node.coordinator.direct_reads import Differences
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
@@ -59,7 +60,7 @@ def learn_differences(
     flight: Flight,
     node: NodeId,
     index: bytes,
-    payload: bytes,
+    found: Differences,
     store: Store,
     instruments: CoordinatorInstruments,
     underway: int,
@@ -75,12 +76,6 @@ def learn_differences(
     chosen = np.frombuffer(index, np.int32).tolist()
     good = bytearray(b"\1") * len(chosen)
     undecided = flight.tally.undecided(index)
-    try:
-        found = packets.decode_differences(payload, len(chosen))
-    except ProtocolError as error:
-        log.warning("node %s: %s", node, error)
-        flight.reasons.append((node, "its answer is malformed"))
-        return bytes(len(chosen))
     theirs = flight.theirs.setdefault(node, {})
     floors, writers = memoryview(flight.batch.floors).cast("Q"), memoryview(flight.batch.latest).cast("i")
     for place, status, one in found:
@@ -89,7 +84,12 @@ def learn_differences(
             # The sum is fixed once it has its quorum, because later increments may have been answered since.
             continue
         try:
-            if readable and _is_in_step(one, flight.before(i), store.actor, flight.began, underway):
+            has_copy = i not in (flight.fetched or ())
+            if (
+                readable
+                and has_copy
+                and _is_in_step(one, flight.before(i), store.actor, flight.began, underway)
+            ):
                 continue
             known = flight.merged.get(i) or flight.after(i)
             merged = versions.merge(known, one)

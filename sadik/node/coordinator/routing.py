@@ -234,6 +234,9 @@ class Routes:
     _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
+    _direct: dict[tuple[object, ...], bytes] = field(
+        default_factory=dict, init=False, compare=False, repr=False
+    )
 
     @property
     def view(self) -> View:
@@ -358,6 +361,25 @@ class Routes:
         if bucket.properties.w != "each" or len(self.view.site_names) < 2:
             return asked
         return np.where(mask_of(targets.nodes, self.indirect)[targets.primaries], np.uint16(NOBODY), asked)
+
+    def direct_partitions(self, bucket: Bucket) -> bytes:
+        """A flag for each partition whose reads need no coordinator among its replicas; empty for none."""
+        view, properties = self.view, bucket.properties
+        # The coordinator of a cache's read records the use of the key.
+        if bucket.evicts or not view.layout.is_settled or self.refilling:
+            return b""
+        key = self._rules(bucket), properties.r, properties.w, properties.pr
+        if key not in self._direct:
+            targets = view.targets(properties.n, bucket.name)
+            r, w, pr, _ = quorum_sizes_of(properties, None, targets.n)
+            # With smaller quorums, only the coordinator is sure to have this node's earlier writes.
+            intersects = (r > 1 and r + w > targets.n) or max(r, w) < 0
+            live = (self.asked(bucket, targets) == targets.primaries).sum(axis=1)
+            is_direct = (targets.primaries != view.me).all(axis=1) & (
+                live >= (max(r, pr) if r > 0 else targets.n)
+            )
+            self._direct[key] = is_direct.tobytes() if intersects else b""
+        return self._direct[key]
 
     def table(
         self, bucket: Bucket, *, forwards_updates: bool, ranking: tuple[NodeId, ...] = ()

@@ -1,0 +1,18 @@
+cimport cython
+
+from sadik.kernels.native cimport packets
+from sadik.kernels.native.batch cimport Batch
+from sadik.node.coordinator.flight cimport Flight
+from sadik.node.data.batch_store cimport BatchSpan
+
+cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
+
+@cython.locals(
+    batch=Batch, is_direct=bytes, held=bytes, shift=int, partition=int, first=Py_ssize_t, stop=Py_ssize_t, i=Py_ssize_t,
+    places=bytearray, kinds=bytearray, digests=bytearray,
+)
+cpdef choose(Flight flight, BatchSpan span, routes, store)
+@cython.locals(fetched=dict, places=bytearray, next_found=Py_ssize_t, is_listed=bint, answer=tuple)
+cpdef list take_first_answers(Flight flight, index, list found)
+@cython.locals(batch=Batch, part=Batch, fetched=dict, merged=dict)
+cpdef answer_direct(Flight flight, runs, store)

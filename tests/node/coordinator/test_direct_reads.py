@@ -1,0 +1,104 @@
+"""A node asks the replicas itself for many small records, and answers as their coordinator would."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.kernels import resp
+from tests.node.cluster import cluster, run
+
+KEYS = [b"key%d" % number for number in range(100)]
+
+
+async def fill(one, value, keys=KEYS):
+    await one.connect("n2").call(b"MSET", *(word for key in keys for word in (key, value)))
+    await one.pass_s(0.1)
+
+
+def foreign_keys(one):
+    return [key for key in KEYS if "n1" not in one.preference(key)[:3]]
+
+
+def count_reads(one):
+    """Returns a list that gets an item for each READS message."""
+    messages = []
+    for life in one.lives.values():
+        differences = life.node.batches.quorums.differences
+        differences.learn = lambda *given, learn=differences.learn: messages.append(1) or learn(*given)
+    return messages
+
+
+@pytest.mark.parametrize("count", [5, 12])
+def test_a_batch_takes_one_message_for_each_node(count):
+    async def story():
+        async with cluster(count) as one:
+            await fill(one, b"v")
+            messages = count_reads(one)
+            assert await one.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
+            await one.pass_s(0.1)
+            assert (len(messages), one.node("n1").instruments.forwarded_out.value) == (count - 1, 0)
+
+    run(story())
+
+
+@pytest.mark.parametrize("stale", ["n3", "n4", "n5"])
+def test_a_stale_replica_is_outvoted_and_repaired_in_any_order_of_answers(stale):
+    async def story():
+        async with cluster(5) as one:
+            await fill(one, b"old", KEYS[:60])
+            before = {key: one.holds(stale, key) for key in KEYS if stale in one.preference(key)[:3]}
+            await one.connect("n2").call(b"DEL", *KEYS[:30])
+            await fill(one, b"new", KEYS[30:])
+            for key, stored in before.items():
+                one.put(stale, key, stored)
+            rng = random.Random(stale)
+            one.delay = lambda: rng.uniform(0, 0.004)
+            reply = await one.connect("n1").call(b"MGET", *KEYS)
+            assert reply == b"*100\r\n" + 30 * b"$-1\r\n" + 70 * b"$3\r\nnew\r\n"
+            await one.pass_s(0.2)
+            assert one.differences() == []
+            assert not any(one.holds("n1", key) for key in foreign_keys(one))
+
+    run(story())
+
+
+def test_fields_counters_and_wrong_types_are_read_as_at_a_replica():
+    async def story():
+        async with cluster(5) as one:
+            client, (fields, counter, *missing) = one.connect("n1"), foreign_keys(one)[:10]
+            await client.call(b"HSET", fields, b"a", b"1")
+            await client.call(b"INCRBY", counter, b"7")
+            assert (
+                await client.call(b"HMGET", fields, b"a", *missing) == b"*9\r\n$1\r\n1\r\n" + 8 * b"$-1\r\n"
+            )
+            assert (
+                await client.call(b"MGET", counter, fields, *missing)
+                == b"*10\r\n$1\r\n7\r\n" + 9 * b"$-1\r\n"
+            )
+            assert (await client.call(b"HMGET", counter, *missing)).startswith(b"-WRONGTYPE")
+
+    run(story())
+
+
+def test_a_silent_replica_delays_no_read():
+    async def story():
+        async with cluster(5) as one:
+            await fill(one, b"v")
+            one.cut("n3")
+            began_ms = one.node("n1").clock.wall_ms()
+            assert await one.connect("n1").call(b"MGET", *KEYS) == resp.bulk_array([b"v"] * len(KEYS))
+            assert one.node("n1").clock.wall_ms() - began_ms < 20
+
+    run(story())
+
+
+def test_large_values_come_from_one_replica():
+    async def story():
+        async with cluster(5) as one:
+            await fill(one, bytes(5000))
+            await one.connect("n1").call(b"MGET", *KEYS)
+            assert one.node("n1").instruments.forwarded_out.value == len(foreign_keys(one))
+
+    run(story())
