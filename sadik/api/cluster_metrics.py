@@ -204,7 +204,7 @@ def _hints(node: FullNode) -> MetricTable:
             hints.stored,
             "Hints stored, with those found at the start: delivered + expired + dropped + waiting.",
         ),
-        "sadik_hints_delivered_total": (hints.delivered, "Hints delivered to their owner."),
+        "sadik_hints_delivered_total": (hints.delivered, "Hints delivered, or purged with their records."),
         "sadik_hints_expired_total": (hints.expired, "Hints dropped because they were too old."),
         "sadik_hints_dropped_total": (hints.dropped, "Hints dropped because they could not be read."),
         "sadik_hints": (hints.present, "Hints that wait now."),

@@ -281,7 +281,7 @@ def _device_of(path: str, size: int, salt: bytes) -> int | None:
 @click.option(
     "--partial",
     is_flag=True,
-    help="Proceed even if nodes are down. Data held only by those nodes is omitted.",
+    help="Proceed even if W or more nodes are down. Data held only by those nodes is omitted.",
 )
 @click.pass_obj
 def backup(session: CliSession, directory: str, since: str | None, partial: bool) -> None:
@@ -304,7 +304,8 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         holders = {node["node"] for node in session.remote.get("/v1/layout")["nodes"]}
         names = {one["node"] for one in members if node_of(one["node"]) in holders}
         missing = sorted((holders | names) - nodes.keys())
-        if missing and not partial:
+        is_complete = len({*map(node_of, missing)}) < status.get("write_quorum_min", 1)
+        if not (is_complete or partial):
             away = ", ".join(missing)
             advice = f"--partial makes a backup without the data that only {away} may have"
             detail = f"{away} cannot be reached: {advice}"
@@ -353,7 +354,11 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         document,
         f"{counted(len(whole), 'node')} in {directory}: {total}, of which {copied} were copied",
     )
-    if missing:
+    if missing and is_complete:
+        session.note(
+            f"made without {', '.join(missing)}: the other nodes have every write at its bucket's W", "yellow"
+        )
+    elif missing:
         session.note(f"the backup lacks data that only {', '.join(missing)} may have", "yellow")
     if copier.same_disk:
         session.note(

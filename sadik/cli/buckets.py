@@ -232,7 +232,7 @@ bucket.add_command(
         help="Change properties of bucket NAME and print the result. Omitted properties keep their values. "
         f"'{_DEFAULT}' resets a quorum, and '{NO_LIMIT}' removes a limit or the TTL.\n\nChanging tags, "
         "slots, together, partition or consistent starts an online conversion, which copies the keys and "
-        "requires all nodes to be up. `sadik moves` shows its progress.",
+        "requires all nodes to be up, unless the bucket is empty. `sadik moves` shows its progress.",
     )
 )
 
@@ -250,7 +250,7 @@ def cancel(session: CliSession, name: str) -> None:
 @click.argument("name")
 @click.pass_obj
 def remove(session: CliSession, name: str) -> None:
-    """Delete bucket NAME with its keys and properties. All nodes must be up."""
+    """Delete bucket NAME with its keys and properties."""
     session.remote.ask("DELETE", _path(name))
     session.show({"removed": name}, Text(f"{tables.shown(name)} is removed"))
 

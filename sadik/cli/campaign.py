@@ -69,6 +69,7 @@ class PassedSeeds(msgspec.Struct):
     help="Number of worker processes.  [default: 1]",
 )
 @click.option("--only-sites", is_flag=True, help="Skip the seeds that draw no multi-site buckets.")
+@click.option("--only-absent", is_flag=True, help="Skip the seeds in which no node is absent throughout.")
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
 @JSON_OPTION
 @click.pass_context
@@ -81,6 +82,7 @@ def campaign(
     passed_file: str | None,
     jobs: int,
     only_sites: bool,
+    only_absent: bool,
     fail_fast: bool,
     as_json: bool,
 ) -> int:
@@ -90,16 +92,18 @@ def campaign(
     violates a law. Violations of law 4 during a network partition are only counted.
     """
     from sadik.sim.laws.campaign import Summary, verdicts
-    from sadik.sim.laws.drawing import is_across_sites
+    from sadik.sim.laws.drawing import has_absence, is_across_sites
 
-    if only_sites and passed_file is not None:
-        raise click.UsageError("--passed records consecutive seeds, but --only-sites skips some")
+    if (only_sites or only_absent) and passed_file is not None:
+        flag = "--only-sites" if only_sites else "--only-absent"
+        raise click.UsageError(f"--passed records consecutive seeds, but {flag} skips some")
     as_json = as_json or asked_for_json(context)
     first_seed = _first_seed(passed_file) if first_seed is None else first_seed
     minutes = _MINUTES if minutes is None and seeds is None else minutes
     clock, summary = SystemClock(), Summary()
     began_ns = clock.monotonic_ns()
     chosen = (seed for seed in count(first_seed) if not only_sites or is_across_sites(seed))
+    chosen = (seed for seed in chosen if not only_absent or has_absence(seed))
     results = verdicts(islice(chosen, seeds), jobs)
     with interruptible() as interrupted, progress_bar(as_json) as progress, closing(results):
         bar = progress.add_task("seeds", total=seeds, note="")

@@ -44,7 +44,7 @@ level (``Membership.check_level``).
     8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
     9   views in heartbeats; numbers of published messages; reports of announced expiries;
         generations of buckets; one owner for the exact partitions of a replica set
-    10  the property home
+    10  the property home; proofs and changes of buckets without the absent members
 """
 
 DATA: Final = 0

@@ -139,7 +139,7 @@ class Membership:
         self.state: LayoutState = open_layout(facts, stored or told or {})
         self.reports = MoveReports()
         self.health = MemberHealth(clock)
-        self.proofs = ProofRecord(stored, store, is_founder=facts.founder)
+        self.proofs = ProofRecord(stored, store, is_founder=facts.founder, directory=facts.directory)
         self._gossip = Gossip([self._table, self.state, self.reports, *shared])
         self._persistence = Persistence(self._table, self.state, stored, store)
         self._alive_stored_ms: int | None = None
@@ -354,16 +354,22 @@ class Membership:
                 return False
         return True
 
-    def check_level(self, level: int, what: str, *, told_only: bool = False) -> None:
-        """Raise ``Unavailable`` unless all members have a feature level; see ``Gossip.check_level``."""
+    def check_level(
+        self, level: int, what: str, *, told_only: bool = False, among: Sequence[NodeId] = ()
+    ) -> None:
+        """Raise ``Unavailable`` unless the nodes ``among``, by default all members, have a feature level."""
         if told_only and self.has_level(level):
             return
-        nodes = self.present() & self._gossip.levels.keys() if told_only else self.present()
+        nodes = self.present() & self._gossip.levels.keys() if told_only else {*among} or self.present()
         self._gossip.check_level(nodes - {self.me}, level, what)
 
     def present(self) -> set[NodeId]:
         """The members that have not left, whether they are up or down."""
         return self._table.present()
+
+    def absent(self) -> set[NodeId]:
+        """The members without a link to this node."""
+        return self.present().difference(self._links, [self.me])
 
     def _with_member_labels(self, change: LayoutChange) -> LayoutChange:
         if change.action not in ("join", "replace"):
@@ -596,7 +602,7 @@ class Membership:
             raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
         if was_new:
             self._store_changes()
-        if told.recorded < self.proofs.forgotten:
+        if self.proofs.is_old_copy(self._links[node].directory if node in self._links else 0, told):
             raise InvalidRequest(f"node {node} runs on an old copy of its data directory")
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> GossipResult:

@@ -1,13 +1,16 @@
 """The proofs of forgetting that a data directory has stored. They reveal an old copy of a disk.
 
 Every member stores a proof before any member forgets deletes by it (``node/purging/leader.py``). So a
-directory that lacks such a proof is an old copy. It may hold values whose deletes nobody remembers.
+directory that lacks such a proof is an old copy. It may hold values whose deletes nobody remembers. A partial
+proof binds only the directories that took part in it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
+
+from msgspec import field
 
 from sadik.comms.messages import Packed, Unsigned, decoded, encode
 from sadik.members.persistence import reading
@@ -39,6 +42,8 @@ class GossipedProofs(Packed, frozen=True):
 
     recorded: Proof
     forgotten: Proof
+    partial: Proof = NO_PROOF
+    purged_with: dict[Unsigned, Proof] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.recorded < self.forgotten:
@@ -49,6 +54,8 @@ class _StoredProofs(Packed, frozen=True):
     recorded: Proof | None
     forgotten: Proof
     lost_ms: Unsigned
+    partial: Proof = NO_PROOF
+    purged_with: dict[Unsigned, Proof] = field(default_factory=dict)
 
 
 class ProofRecord:
@@ -57,10 +64,14 @@ class ProofRecord:
     Args:
         stored: The last values given to ``store``, by name.
         store: Keeps a small value. Its StorageError ends ``record``, ``forget`` and ``save``.
+        directory: The id of this data directory.
     Attributes:
         recorded: The last proof that holds for this directory. A node that joins on an empty directory has
             None, and takes the proof of the first member that it hears.
         forgotten: The last proof by which some member forgets deletes.
+        partial: The last partial proof that this directory has stored.
+        purged_with: By directory, the last partial proof with it by which some member purges. A later proof
+            of all members removes the entry.
         lost_ms: The last time at which this node may have lost data; 0 for never.
         accepts_old_copy: The operator wants this directory in the cluster even if it is an old copy.
     Raises:
@@ -68,9 +79,14 @@ class ProofRecord:
     """
 
     def __init__(
-        self, stored: Mapping[str, bytes], store: Callable[[str, bytes], None], *, is_founder: bool
+        self,
+        stored: Mapping[str, bytes],
+        store: Callable[[str, bytes], None],
+        *,
+        is_founder: bool,
+        directory: int = 0,
     ) -> None:
-        self._store = store
+        self._store, self._directory = store, directory
         self._saved = _StoredProofs(NO_PROOF, NO_PROOF, 0)
         if PROOFS in stored:
             with reading(PROOFS):
@@ -78,19 +94,46 @@ class ProofRecord:
         self.recorded = self._saved.recorded if stored or is_founder else None
         self.forgotten = self._saved.forgotten
         self.lost_ms = self._saved.lost_ms
-        self.accepts_old_copy = False
+        self.partial, self.purged_with = self._saved.partial, self._saved.purged_with
+        self.accepts_old_copy = self._has_heard = False
+
+    @property
+    def number(self) -> int:
+        """The number of the last proof of either kind that this directory has stored."""
+        return max(self.recorded or self.forgotten, self.partial).number
+
+    @property
+    def purged_anywhere(self) -> int:
+        """The stamp below which some member may have purged tombstones."""
+        return max(proof.stamp for proof in (self.forgotten, *self.purged_with.values()))
+
+    @property
+    def purged_here(self) -> int:
+        """The same among the proofs in which this directory took part."""
+        return max(self.forgotten.stamp, self.purged_with.get(self._directory, NO_PROOF).stamp)
 
     def told(self) -> GossipedProofs | None:
-        return None if self.recorded is None else GossipedProofs(self.recorded, self.forgotten)
+        if self.recorded is None:
+            return None
+        return GossipedProofs(self.recorded, self.forgotten, self.partial, self.purged_with)
 
     def hear(self, told: GossipedProofs) -> bool:
         """Learn the proofs of a member. Returns False if they show that this directory is an old copy."""
+        needed = told.purged_with.get(self._directory, NO_PROOF)
         if self.recorded is None or (self.accepts_old_copy and self.recorded < told.forgotten):
             self.recorded = told.recorded
-        if self.recorded < told.forgotten:
+        if self.accepts_old_copy:
+            self.partial = max(self.partial, needed)
+        if self.recorded < told.forgotten or self.partial.number < needed.number:
             return False
-        self.forgotten = max(self.forgotten, told.forgotten)
+        self.forgotten, self._has_heard = max(self.forgotten, told.forgotten), True
+        self._merge(told.purged_with)
         return True
+
+    def is_old_copy(self, directory: int, told: GossipedProofs) -> bool:
+        """Whether another member's directory lacks a proof in which it took part."""
+        needed = self.purged_with.get(directory, NO_PROOF)
+        return told.recorded < self.forgotten or told.partial.number < needed.number
 
     def record(self, proof: Proof) -> None:
         self.recorded = proof
@@ -98,7 +141,25 @@ class ProofRecord:
 
     def forget(self, proof: Proof) -> None:
         self.forgotten = proof
+        self._merge({})
         self.save()
+
+    def record_partial(self, proof: Proof) -> None:
+        # An old copy that starts in isolation must not catch up by proofs of its own.
+        self.partial = proof if self._has_heard else Proof(self.partial.number, proof.stamp)
+        self.save()
+
+    def forget_partial(self, directories: Iterable[int]) -> None:
+        self._merge(dict.fromkeys(directories, self.partial))
+        self.save()
+
+    def _merge(self, purged_with: Mapping[int, Proof]) -> None:
+        latest, whole = dict(sorted([*self.purged_with.items(), *purged_with.items()])), self.forgotten
+        self.purged_with = {
+            directory: proof
+            for directory, proof in latest.items()
+            if proof > whole or proof.stamp > whole.stamp
+        }
 
     def note_loss(self, now_ms: int) -> None:
         """Note that this node may have lost data. The next ``save`` stores the time."""
@@ -106,7 +167,7 @@ class ProofRecord:
 
     def save(self) -> None:
         """Store the record if it has changed."""
-        now = _StoredProofs(self.recorded, self.forgotten, self.lost_ms)
+        now = _StoredProofs(self.recorded, self.forgotten, self.lost_ms, self.partial, self.purged_with)
         if now != self._saved:
             self._store(PROOFS, encode(now))
             self._saved = now

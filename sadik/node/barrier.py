@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Final
 
 from sadik.comms.messages import LANES, Kind, Packed, decoded, encode
 from sadik.comms.peers import Peers
@@ -19,6 +20,8 @@ from sadik.node.repair.hints import HintStore
 
 Work = Callable[[], Collection[object]]
 """Gives the pieces of one kind of work that are under way."""
+ALL_ABSENT: Final = "*"
+"""As ``Probe.without``, stands for every node without a link."""
 
 
 class Probe(Packed, frozen=True, tag=2):
@@ -111,7 +114,10 @@ class Barrier:
 
     def check_hints(self, without: str = "") -> None:
         """Answer a probe. Other hints only name a record, and read it when they leave."""
-        if self._hints.has_sets and any(node_of(owner) != without for owner in self._hints.waiting):
+        if self._hints.has_sets and any(
+            self._peers.is_up(owner) if without == ALL_ABSENT else node_of(owner) != without
+            for owner in self._hints.waiting
+        ):
             raise Unavailable(f"node {self._peers.node} has hints to deliver")
 
 

@@ -22,3 +22,5 @@ SHARED_LEADERS: Final = 9
 EXCLUSIONS: Final = 9
 ENTRIES: Final = 9
 HOMES: Final = 10
+ABSENCES: Final = 10
+"""Proofs and changes of buckets without the absent members."""

@@ -1,6 +1,8 @@
 """The Dynamo node: it builds the core's services, passes events between them, and starts and stops them.
 
 The clock, files and the network come from ``environment.py``. Features attach through ``hooks.py``.
+
+Over 600 lines, as this is the one place that shows how all services are wired.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
 from sadik.node.purging.horizon import Horizon
 from sadik.node.purging.leader import ProofLeader
+from sadik.node.purging.partial import PartialProofs
 from sadik.node.purging.participant import ProofParticipant
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copy_source import CopySource
@@ -220,7 +223,7 @@ class Node:
         self.routing = Routing(
             lambda: batches.routes, self.buckets, lambda bucket, key: batches.protocol.leader(bucket, key)
         )
-        self.contexts = Contexts(batches, store, key, lambda: members.proofs.forgotten.stamp)
+        self.contexts = Contexts(batches, store, key, members)
         self.readiness = Readiness(batches, self.buckets)
         self.waking = Waking(config.peers, batches, peers)
         self._forwards = ForwardService(batches, peers, self.waking, self.instruments)
@@ -240,7 +243,7 @@ class Node:
 
     def _build_repair(self) -> None:
         config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
-        delivery = RecordDelivery(
+        self._delivery = delivery = RecordDelivery(
             store, self.sync, hints, members, peers, lambda digest: self.exchange.repair_record(digest)
         )
         self.oversized = OversizedSets(self.engine, self.transport.payload_bytes_max)
@@ -355,6 +358,8 @@ class Node:
 
     def _build_purging(self) -> None:
         self._horizon = Horizon(self.config.limits.horizon_ms, self.config.peers.exchange_interval_ms)
+        pace = Pace(self.admission, share_min=maintenance.CATCH_UP_SHARE)
+        records = self.store, self.hints, self._delivery.primaries_of, self.collector.without_forgotten
         self.proofs: ProofParticipant = ProofParticipant(
             members=self.members,
             peers=self.peers,
@@ -366,6 +371,7 @@ class Node:
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
             purged=lambda: dict(sorted(pair for hook in self._retentions for pair in hook.purged().items())),
+            make_partial=partial(PartialProofs, *records, pace),
         )
         margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
         self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
@@ -376,6 +382,7 @@ class Node:
         self.buckets.on_resize.subscribe(self.trees.rebuild)
         self.buckets.on_switch.subscribe(self._on_switch)
         self.store.on_gap.subscribe(self.exchange.note_gap)
+        self.store.on_removed.subscribe(self.hints.discard_keys)
         self.exchange.on_empty.subscribe(self._on_empty)
         self.moves.on_loss.subscribe(self.proofs.note_loss)
         self.members.subscribe(self._on_view)
@@ -564,7 +571,12 @@ class Node:
         self.proofs.suspend()
         if self.store.trees is not None:
             self.trees.add_bucket(self.engine, bucket)
-        if bucket.space != before.staged.space and self.members.view.me >= 0:
+        is_empty = before.conversion is not None and before.conversion.next_generation == bucket.generation
+        if (
+            bucket.space != before.staged.space
+            and not (is_empty and before.stops_writes)
+            and self.members.view.me >= 0
+        ):
             # The disk is from before the conversion.
             self.exchange.note_gap()
 

@@ -81,3 +81,10 @@ def test_a_campaign_of_sites_skips_the_other_seeds(sim, monkeypatch):
     code, text = sim("campaign", "--only-sites", "--passed", "passed.json")
     assert code != 0
     assert "--only-sites skips some" in text
+
+
+def test_a_campaign_of_absences_skips_the_other_seeds(sim, monkeypatch):
+    tried = []
+    monkeypatch.setattr(campaign, "try_seed", lambda seed: tried.append(seed) or Verdict(seed))
+    assert sim("campaign", "--first-seed", 0, "--seeds", 20, "--only-absent")[0] == 0
+    assert [campaign.draw_trial(seed).absent > 0 for seed in tried] == [True] * 20

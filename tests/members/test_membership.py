@@ -660,7 +660,7 @@ def test_nodes_at_rest_send_next_to_nothing() -> None:
         for _ in range(10):
             await runners[0].members.round()
         after = runners[0].members.statistics()
-        assert after.bytes_out - before.bytes_out < 10 * 100
+        assert after.bytes_out - before.bytes_out < 10 * 110
         assert after.changes == before.changes
         await ended(*runners)
 

@@ -99,11 +99,12 @@ def test_tags_change_in_a_bucket_with_keys() -> None:
     run(story())
 
 
-def test_tags_need_all_nodes() -> None:
+def test_tags_for_existing_keys_need_all_nodes() -> None:
     async def story() -> None:
         async with cluster(3) as one:
+            await one.set("n1", b"k", b"v")
             await one.isolate("n3")
-            with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
+            with pytest.raises(Unavailable, match=r"n3 cannot be reached.*; nothing was done"):
                 await one.node("n1").bucket_changes.set_properties(b"0", TAGS)
             assert not one.node("n1").buckets.get(b"0").properties.tags
 

@@ -104,6 +104,8 @@ def test_a_node_that_is_down_is_named(cluster: Cluster, tmp_path: Path) -> None:
     cluster[2].stop()
     try:
         wait_until(lambda: cluster[0].members()["n3"] == "dead", 60, "n3 counts as dead")
+        assert sadik(cluster[0], "backup", tmp_path / "whole")["missing"] == ["n3"]
+        sadik(cluster[0], "bucket", "set", "single", "w=1")
         refused = sadik(cluster[0], "backup", tmp_path / "backup", code=1)
         assert "n3 cannot be reached" in refused["detail"]
         assert not (tmp_path / "backup").exists()

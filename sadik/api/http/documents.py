@@ -148,7 +148,7 @@ class BucketProperties(Struct, forbid_unknown_fields=True):
     """Properties of a bucket.
 
     A PUT resets those that it leaves out, except ``slots``, ``consistent``, ``together`` and ``partition``. A
-    change of these, or of ``tags``, needs all nodes, and copies all keys.
+    change of these, or of ``tags``, copies all keys, for which it needs all nodes.
 
     Attributes:
         n: Replicas of a key, or those in each site: the zones of nodes.

@@ -250,7 +250,7 @@ def _bucket() -> Json:
         "delete": {
             "operationId": "removeBucket",
             "summary": "Remove a bucket with its keys and properties",
-            "description": "All nodes must be up. A later write makes the bucket anew.",
+            "description": "Most nodes must be up. A later write makes the bucket anew.",
             "responses": {
                 **{code: one for code, one in removal.items() if code != "200"},
                 "204": {"description": "The bucket is removed."},

@@ -215,8 +215,8 @@ def _memory(reports: Mapping[str, Any]) -> Findings:
         advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
         if (count := one.get("tombstones")) and count * _TOMBSTONE_BYTES > one["memory_bytes"] / 10:
             advice = (
-                f"It holds {counted(count, 'tombstone')}, which are purged only while all members are up. "
-                "Restart or remove any member that is down, or raise --memory-max"
+                f"It holds {counted(count, 'tombstone')}, which are purged only in part while a member is "
+                "down. Restart or remove any such member, or raise --memory-max"
             )
         trouble, most = one["status"].get("trouble") or "", one["status"].get("memory_max_bytes")
         if trouble.startswith(FULL):

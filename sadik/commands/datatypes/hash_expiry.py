@@ -64,7 +64,7 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
         return _DELETED
     _allow_expiry(call, field)
     value = field.payload
-    field.expire_field(when, call.transaction.store.proven)
+    field.expire_field(when, call.transaction.store.proven_for(field))
     keep_expiry(field, value, when)
     return _CHANGED
 

@@ -75,15 +75,17 @@ class CollectionCollector(Collector):
         self._unsettled: dict[bytes, None] = {}
         # The keys that wait for other replicas, each with the time from which it may have hidden elements.
         self._asked: dict[bytes, int] = {}
-        # Until this time some key waits for another attempt.
-        self._ask_again_ms = -1
+        # Until these times some key waits for another attempt: for any reason, and after a failed read.
+        self._ask_again_ms = self._retry_ms = -1
 
     @property
     def collected(self) -> int:
         return super().collected + self._hidden.removed
 
     def has_cleared(self, since_ms: int) -> bool:
-        is_waiting = self._ask_again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values())
+        # A key whose replicas are absent cannot become a tombstone during a partial proof.
+        again_ms = self._ask_again_ms if self._store.census is None else self._retry_ms
+        is_waiting = again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values())
         return super().has_cleared(since_ms) and not is_waiting and self._hidden.has_cleared(since_ms)
 
     # Expiry.
@@ -92,8 +94,10 @@ class CollectionCollector(Collector):
         has_worked = self._hidden.step(now_ms) | self._reviver.step()
         if len(self._hidden) < _ENDED_MAX and len(self._asked) < _ASKED_MAX:
             has_worked |= self._expire_page(now_ms)
-            if self._ask_again_ms <= now_ms and not 0 <= self._store.deadlines.first <= self._ask_again_ms:
-                self._ask_again_ms = -1
+            self._ask_again_ms, self._retry_ms = (
+                due_ms if due_ms > now_ms or 0 <= self._store.deadlines.first <= due_ms else -1
+                for due_ms in (self._ask_again_ms, self._retry_ms)
+            )
         if len(self._hidden) < _DELETED_MAX:
             has_worked |= self._tombstones.step(now_ms)
         return has_worked
@@ -136,14 +140,21 @@ class CollectionCollector(Collector):
         keys = [key for key in keys if key.digest not in self._asked]
         if keys and self._confirmer is not None:
             self._asked.update({key.digest: since_ms for key in keys})
-            self._confirmer.confirm(keys, partial(self._on_answers, since_ms, now_ms))
+            if unreachable := self._confirmer.confirm(keys, partial(self._on_answers, since_ms, now_ms)):
+                self._ask_later(unreachable)
+
+    def _ask_later(self, digests: list[bytes]) -> None:
+        for digest in digests:
+            del self._asked[digest]
+        self._ask_again_ms = self._clock.wall_ms() + _ASK_AGAIN_MS
+        self._schedule(digests, self._ask_again_ms)
 
     def _on_answers(self, since_ms: int, asked_ms: int, confirmed: list[bytes], failed: list[bytes]) -> None:
-        for digest in (*confirmed, *failed):
+        for digest in confirmed:
             del self._asked[digest]
         if failed:
-            self._ask_again_ms = self._clock.wall_ms() + _ASK_AGAIN_MS
-            self._schedule(failed, self._ask_again_ms)
+            self._ask_later(failed)
+            self._retry_ms = self._ask_again_ms
         if confirmed:
             # After an error the keys have their deadlines again.
             with suppress(StorageError):

@@ -43,8 +43,8 @@ class ExpiryConfirmer:
         """True if keys have other replicas."""
         return not self._batches.view.holds_alone
 
-    def confirm(self, keys: Sequence[Entry], done: Confirmed) -> None:
-        """Ask for some keys. ``done`` gets each key once, in one call or in several."""
+    def confirm(self, keys: Sequence[Entry], done: Confirmed) -> list[bytes]:
+        """Ask for some keys. Returns those with too few live replicas; ``done`` gets each other key once."""
         view, groups = self._batches.view, defaultdict(list)
         unreachable: list[bytes] = []
         for entry in keys:
@@ -59,8 +59,6 @@ class ExpiryConfirmer:
                 groups[bucket.name, live].append(_hashed(bucket, entry))
             else:
                 unreachable.append(entry.digest)
-        if unreachable:
-            done([], unreachable)
         deadline_ns = self._batches.deadline_ns()
         for (_, live), group in groups.items():
             self._batches.updates.read(
@@ -70,6 +68,7 @@ class ExpiryConfirmer:
                 partial(self._on_read, group, done),
                 partial(_on_refusal, group, done),
             )
+        return unreachable
 
     def _on_read(self, keys: list[HashedKey], done: Confirmed, flight: Flight, news: News) -> None:
         batch = flight.batch

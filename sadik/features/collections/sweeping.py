@@ -191,7 +191,7 @@ class CollectionSweeper(TombstoneSweeper):
 
     def note_used(self, elements: Sequence[Entry], bucket: Bucket) -> None:
         """Note the recent use of long-lived collections whose element tombstones are being removed."""
-        proven = self._store.proven
+        proven = self._store.proven_max
         for half, name in {entry.digest[:KEY_DIGEST_BYTES]: entry.name for entry in elements}.items():
             for key in self._store.engine.entries(digest_in(bucket, name[: key_bytes(name)])):
                 if versions.stamp_max(key.value or b"") < proven - stamp_at(_LASTING_MS):
@@ -206,7 +206,7 @@ class CollectionSweeper(TombstoneSweeper):
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
         store = self._store
         if entries[0].space & ELEMENTS:
-            old = [entry for entry in entries if versions.stamp_max(entry.value or b"") < store.proven]
+            old = super()._purgeable(entries, bucket)
             self.note_used(old, bucket)
             return old
         # A key stays while it has elements, which may have arrived after its delete.

@@ -175,7 +175,8 @@ class Election:
         while not self._is_known(answers):
             questions = self._new_questions(self._named(answers))
             if not questions:
-                nodes = bucket.members() if all(map(bucket.is_up, bucket.members())) else self._asked
+                members = bucket.members() - self._hard_state.unaware
+                nodes = members if all(map(bucket.is_up, members)) else self._asked
                 questions = self._new_questions(dict.fromkeys(nodes, self.partitions))
             if not questions:
                 break
@@ -226,11 +227,14 @@ class Election:
         if source := voting.source_of(copies, self._me):
             return _ChosenCopy(source, copies[source], copies[source].position.voters, False)
         wanted = self._bucket.wanted[partition]
-        if self._me not in wanted or not {*wanted, *self._bucket.members()} <= copies.keys():
+        silent = {*wanted, *self._bucket.members()} - copies.keys()
+        if self._me not in wanted or not silent <= self._hard_state.unaware:
             return None
         source = voting.last_resort(copies, self._me)
         voters = tuple(sorted(Voter(node, copies[node].incarnation) for node in wanted if node in copies))
         is_new = copies[source].position == NOWHERE and not self._hard_state.has_opened(partition)
+        if silent and not (is_new and 2 * len(voters) > len(wanted)):
+            return None
         return _ChosenCopy(source, copies[source], (voters,), not is_new)
 
     async def _copy_and_begin(self, choices: dict[int, _ChosenCopy]) -> None:

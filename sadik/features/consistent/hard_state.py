@@ -28,6 +28,7 @@ from sadik.features.consistent.voting import (
     Position,
     Voters,
 )
+from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica
 from sadik.members.persistence import reading
@@ -139,6 +140,8 @@ class HardState:
         opened: A bit for each partition that has ever served requests, as far as this node has heard. The
             first byte has 0 to 7.
         losses: The recent salvages by this node.
+        unaware: The members that have been absent since this run of the node saw the bucket created. They
+            have no copy, so the first election does without them.
     """
 
     def __init__(
@@ -164,6 +167,7 @@ class HardState:
         self.emptied: set[int] = set()
         self.opened = bytes(-(-count // 8))
         self.losses: list[SalvagedPartitions] = []
+        self.unaware: set[NodeId] = set()
         self._sync = sync
         self._awaits_syncs = always_syncs or sync.is_awaited
         self._entropy = entropy

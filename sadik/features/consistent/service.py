@@ -118,6 +118,8 @@ class ExactService(Feature):
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
+            if self._is_running and found.conversion and found.stops_writes:
+                self.buckets[name].hard_state.unaware = {*found.conversion.absent} & self._members.absent()
             self._store.observer.clear()
         self.buckets[name].on_view(self._view, unites_owners=self._unites_owners)
         if found.conversion is not None:
@@ -192,6 +194,7 @@ class ExactService(Feature):
 
     def _on_link(self, node: NodeId) -> None:
         for bucket in self.buckets.values():
+            bucket.hard_state.unaware.discard(node)
             bucket.on_link(node)
 
     def _may_elect(self) -> bool:

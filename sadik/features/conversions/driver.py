@@ -3,7 +3,7 @@
 The members copy the keys while clients write. A short pause follows, for the last changes and a two-phase
 commit. Until the driver switches, the bucket is untouched, and any failure only calls the conversion off.
 
-A bucket without records needs no copy, so it keeps its generation.
+A bucket without records needs no copy, and neither does a removal. Only these can do without some members.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.messages import PauseReply
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.members.membership import Membership
 from sadik.members.view import View
 from sadik.node import levels
@@ -40,6 +40,7 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.sizes import quorum_sizes_of
 
 log = logging.getLogger("sadik.buckets")
 
@@ -142,12 +143,12 @@ class Conversions(Feature):
             if self._record(name).driver == self._me
         ]
 
-    def check(self, name: bytes) -> None:
+    def check(self, name: bytes, *, removes: bool = False) -> None:
         """Raise ``Unavailable`` if a conversion of a bucket cannot begin now."""
         if self._buckets.get(name).is_converted:
             raise being_converted(name)
         try:
-            self._require_all_members()
+            self._require_all_members(self._dispensable(name, removes=removes))
         except Unavailable as error:
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
@@ -160,7 +161,7 @@ class Conversions(Feature):
         """
         while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converted:
             await asyncio.wait([earlier])
-        self.check(name)
+        self.check(name, removes=target is None)
         self._buckets.check_room(name)
         task = self._spawn(name, self._begin(name, b"" if target is None else msgspec.json.encode(target)))
         await asyncio.wait([task])
@@ -231,7 +232,7 @@ class Conversions(Feature):
         elif known.phase <= ConversionPhase.PAUSED:
             # The driver switches only after this node has confirmed a later phase.
             has_vote = not known.generation or self._buckets.get(name).has_staged(known.stamp)
-            is_orphaned = not self._is_up(known.driver)
+            is_orphaned = not self._is_up(known.driver) and self._me not in known.absent
             if is_own or (is_orphaned and has_vote):
                 self._buckets.convert(name, known.called_off())
             elif is_orphaned:
@@ -240,7 +241,9 @@ class Conversions(Feature):
             self._spawn(name, self._end(name, known))
         elif is_own:
             self._spawn(name, self._go_on(name, known))
-        elif known.driver not in members and self._me == min(members, default=None):
+        elif known.driver not in members and self._me == min(
+            members - {*known.absent} or members, default=None
+        ):
             self._buckets.convert(name, replace(known, takeovers=known.takeovers + 1, driver=self._me))
 
     def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -286,25 +289,35 @@ class Conversions(Feature):
         """Bring a conversion to the phase from which nobody calls it off."""
         copies, attempts = False, 0
         while True:
+            absent = self._dispensable(name, removes=not target)
             # Commands of several steps can end during the hold. The conversion would stop them half way.
-            replies = await self._pauses.hold(name, self._require_all_members())
+            replies = await self._pauses.hold(name, self._require_all_members(absent))
             if self._buckets.get(name).is_converted:
                 raise being_converted(name)
             copies |= bool(target) and any(one.has_records for one in replies.values())
             try:
-                return await self._attempt(name, target, copies=copies)
+                return await self._attempt(name, target, copies=copies, absent=absent)
             except _Outdated:
                 copies, attempts = True, attempts + 1
                 if attempts == _ATTEMPTS:
                     raise
 
     async def _attempt(
-        self, name: bytes, target: bytes, *, copies: bool, has_spare: bool = False
+        self,
+        name: bytes,
+        target: bytes,
+        *,
+        copies: bool,
+        has_spare: bool = False,
+        absent: tuple[NodeId, ...] = (),
     ) -> Conversion:
         bucket = self._buckets.get(name)
         stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
         own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target)
+        if absent and not copies:
+            own = replace(own, absent=absent, next_generation=bucket.generation + 1)
         if copies:
+            self._require_all_members()
             self._members.check_level(levels.GENERATIONS, "conversions of buckets with keys")
             own = replace(own, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         self._buckets.convert(name, own)
@@ -436,15 +449,18 @@ class Conversions(Feature):
     async def _change_empty(self, name: bytes, own: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
         buckets, stamp = self._buckets, partial(self._store.stamp_above, 0)
+        facts = {"generation": own.next_generation} if own.absent else {}
         if (target := own.properties) is not None:
-            buckets.set_properties(name, target, stamp())
+            if own.absent and target.consistent:
+                facts["floor"] = 0
+            buckets.set_properties(name, target, stamp(), **facts)
         else:
             if buckets.get(name).is_exact:
                 # All replicas give their records up before any replica begins anew.
                 buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
             if any(one.has_records for one in (await self._tell(name, own)).values()):
                 await self._flusher.flush_paused(name)
-            buckets.remove(name, stamp())
+            buckets.remove(name, stamp(), **facts)
         await self._tell(name, own)
 
     async def _end(self, name: bytes, own: Conversion) -> None:
@@ -466,11 +482,27 @@ class Conversions(Feature):
         assert known is not None, "the bucket was never converted"
         return known
 
-    def _require_all_members(self) -> set[NodeId]:
+    def _dispensable(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
+        """The members that are down, if a change without a copy can do without them; otherwise none."""
+        members, bucket = self._members, self._buckets.get(name)
+        absent = tuple(sorted(node for node in members.present() - {self._me} if not self._is_up(node)))
+        if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
+            return ()
+        down, targets = len({*map(node_of, absent)}), members.view.targets(bucket.properties.n, name)
+        if (
+            2 * down >= len({*map(node_of, members.present())})
+            or 2 * targets.live_primaries.min() <= targets.n
+        ):
+            return ()
+        # W absent nodes could hold acknowledged writes of a bucket that looks empty.
+        return absent if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).write else ()
+
+    def _require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
         """All members, because each of them may have clients. Raises ``Unavailable`` if one is down."""
-        members = self._members.present() | {self._me}
+        members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
-            raise Unavailable(f"all nodes must take part, and {down[0]} cannot be reached")
+            advice = f"start it, or take it out of the layout and run `sadik remove {node_of(down[0])}`"
+            raise Unavailable(f"all nodes must take part, and {down[0]} cannot be reached: {advice}")
         return members
 
     def _check_own(self, name: bytes, own: Conversion) -> None:
@@ -485,7 +517,7 @@ class Conversions(Feature):
 
     async def _tell(self, name: bytes, own: Conversion) -> dict[NodeId, PauseReply]:
         """Have all members agree to a phase."""
-        replies = await self._pauses.tell(name, self._require_all_members())
+        replies = await self._pauses.tell(name, self._require_all_members(own.absent))
         self._check_own(name, own)
         return replies
 

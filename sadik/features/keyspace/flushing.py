@@ -33,7 +33,7 @@ from sadik.storage.service import SyncService
 
 _PAGE_KEYS: Final = 512
 _PAGE_BYTES: Final = 4 * 1024 * 1024
-_HOLD_ATTEMPTS: Final = 3
+_HOLD_ATTEMPTS: Final = 5
 
 
 class BucketFlusher:
@@ -101,10 +101,17 @@ class BucketFlusher:
         release = TruncateRequest(name, holder=f"{self._me} {self._count}")
         held: Collection[NodeId] = ()
         try:
-            for _ in range(_HOLD_ATTEMPTS):
+            for attempts_left in reversed(range(_HOLD_ATTEMPTS)):
                 began_ns = self._store.clock.monotonic_ns()
                 outcomes = await self._ask([self._me, *self._members.linked()], replace(release, holds=True))
                 held = replies_in(outcomes)
+                if (
+                    attempts_left
+                    and (failed := outcomes.keys() - {*held})
+                    and failed <= self._members.absent()
+                ):
+                    # These nodes have lost their links meanwhile, so the next attempt does without them.
+                    continue
                 all_replies(outcomes, _no_answer)
                 # After a slow answer, the first holds might expire before the floor arrives.
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:

@@ -163,13 +163,15 @@ class BucketLister:
         deadline_ns = 0
         while True:
             await outlast_switch(self._buckets, bucket)
-            conversion = self._buckets.get(bucket).conversion
+            conversion, view = self._buckets.get(bucket).conversion, self._batches.view
             try:
                 page = await self._page(bucket, position, min(count, COUNT_MAX), only, asks_all=asks_all)
             except Unavailable:
                 # An exact partition may be in an election, as after each conversion.
+                # And other replicas list the partitions of a node that has just failed.
                 deadline_ns = deadline_ns or self._batches.deadline_ns()
-                if bucket not in self._exact or self._batches.now_ns() >= deadline_ns:
+                may_succeed = bucket in self._exact or view is not self._batches.view
+                if not may_succeed or self._batches.now_ns() >= deadline_ns:
                     raise
                 await asyncio.sleep(_RETRY_S)
                 continue

@@ -136,7 +136,7 @@ class PauseReply(Packed, array_like=True, frozen=True):
     Attributes:
         actor: It changes when the node restarts or loses data.
         has_records: The node stores a record of the bucket.
-        has_hints: The node keeps hints, of any bucket.
+        has_hints: The node keeps hints, of any bucket, and not only for a conversion's absent members.
         usage: With the data of the bucket. None from earlier versions.
         is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
     """

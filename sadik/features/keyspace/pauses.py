@@ -19,6 +19,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.features.keyspace.messages import PauseReply, PauseRequest
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
+from sadik.node.buckets.facts import ConversionPhase
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -147,7 +148,9 @@ class WritePauses(Feature):
         In the pause of a conversion each node answers when its requests have ended.
         Raises as ``hold``.
         """
-        return await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name])))
+        # A full disk may have kept this node from recording a new bucket.
+        facts = self._buckets.export({name} & self._buckets.by_name.keys())
+        return await self._ask_all(nodes, PauseRequest(name, facts))
 
     @asynccontextmanager
     async def replicated(self, name: bytes, repairing: Collection[NodeId]) -> AsyncIterator[None]:
@@ -205,7 +208,13 @@ class WritePauses(Feature):
         is_drained = request.holds and await self.hold_here(name)
         if not (request.holds or request.repairs):
             self.release_here(name)
+        absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converted else set()
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
+            if conversion.phase <= ConversionPhase.PREPARED and (
+                back := [*filter(self._peers.is_up, absent)]
+            ):
+                # A node that gets its link later learns of the pause before it can reach a quorum.
+                raise Unavailable(f"it has a link to node {min(back)}, which must take part")
             await self._before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("its requests under way do not end")
@@ -217,7 +226,7 @@ class WritePauses(Feature):
             buckets.export([name]),
             self._store.actor,
             any(map(engine.count_bytes, spaces)),
-            self._hints.has_sets,
+            self._hints.has_sets and not (absent and absent.issuperset(self._hints.waiting)),
             self._meter.usage(bucket),
             is_drained and (self._running() - {self._peers.node}).isdisjoint(self._hints.waiting),
         )

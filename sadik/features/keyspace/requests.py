@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from sadik.comms.endpoint import Endpoint, all_replies, replies_in
+from sadik.comms.endpoint import Endpoint, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
@@ -87,8 +87,8 @@ class BucketRequests:
     async def count(self, bucket: bytes) -> int:
         """The approximate number of keys in a bucket.
 
-        The number is the stored keys of all live nodes, divided by the replicas of a key. Expired keys count
-        until they are removed, and replicas may differ.
+        The number is the stored keys of all nodes that answer, divided by the replicas of a key. Expired keys
+        count until they are removed, and replicas may differ.
         """
         await outlast_switch(self._buckets, bucket)
         view = self._batches.view
@@ -100,7 +100,9 @@ class BucketRequests:
         if found.properties.together:
             holders = targets.primaries[view.partition_of(digest_in_bucket(found, b""))].tolist()
         live = [view.nodes[number] for number in holders if number == view.me or view.up[number]]
-        replies = all_replies(await self._counts.ask_all(live, CountRequest(bucket)))
+        replies = replies_in(await self._counts.ask_all(live, CountRequest(bucket)))
+        if len(live) - len(replies) >= targets.n > 0:
+            raise Unavailable(f"node {min({*live} - {*replies})} does not answer; nothing was read")
         counts = [reply.keys for reply in replies.values()]
         if not counts:
             raise Unavailable("no node of the layout can be reached")

@@ -179,7 +179,7 @@ class BucketChanges:
             raise InvalidRequest(
                 f"n of this bucket is becoming {known.properties.n}: wait until that is done"
             )
-        self._check_conversion(bucket, "removals of buckets", becomes_exact=False)
+        self._check_conversion(bucket, "removals of buckets", removes=True)
         await self._conversions.run(bucket, None)
         return True
 
@@ -196,10 +196,14 @@ class BucketChanges:
         partition = _least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
-    def _check_conversion(self, bucket: bytes, what: str, *, becomes_exact: bool) -> None:
+    def _check_conversion(
+        self, bucket: bytes, what: str, *, becomes_exact: bool = False, removes: bool = False
+    ) -> None:
         refuse_spare(bucket)
-        self._conversions.check(bucket)
-        self._members.check_level(levels.PAUSES, what)
+        self._conversions.check(bucket, removes=removes)
+        self._members.check_level(
+            levels.PAUSES, what, among=sorted(self._members.present() - self._members.absent())
+        )
         if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 

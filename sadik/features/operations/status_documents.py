@@ -6,7 +6,9 @@ from typing import Any
 
 from sadik.features.processes import whole_nodes
 from sadik.members.placements import tokens
+from sadik.node.buckets.facts import DEFAULTS
 from sadik.node.node import Node
+from sadik.node.quorums.sizes import quorum_sizes_of
 
 
 class StatusDocuments:
@@ -49,11 +51,17 @@ class StatusDocuments:
             "corrupt_records": statistics.corrupt_records,
             "quarantined_segments": statistics.quarantined_segments,
             "buckets": len(node.buckets.summary),
+            "write_quorum_min": self._least_write_quorum(),
             "stale_reads": node.instruments.stale_reads.value,
             "ready": node.readiness.ready(),
             "trouble": node.health.reason,
             "passed_over": node.takeover.reasons(),
         }
+
+    def _least_write_quorum(self) -> int:
+        """The fewest nodes that have an acknowledged write, unless the request has lowered W."""
+        view, kinds = self._node.members.view, {DEFAULTS, *self._node.buckets.kinds()}
+        return min(quorum_sizes_of(one, None, view.effective_n(one.n)).write for one in kinds)
 
     def layout(self) -> dict[str, Any]:
         """The layout: owners of each partition, their addresses, staged changes."""

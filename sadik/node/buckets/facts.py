@@ -24,6 +24,8 @@ ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
 """The name prefix of the buckets in which earlier versions keep the keys during a conversion."""
+_COMPARED_FIELDS: Final = 7
+"""The fields of a ``Conversion`` that version 0.4 knows. The later ones are the same in all phases."""
 
 Updates: TypeAlias = Literal["one", "spread"] | None
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
@@ -55,6 +57,8 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
             in the phase FILLING.
         target: The properties afterwards, as JSON. Empty if the bucket is removed.
         generation: That of the staged copy; 0 if there is none.
+        absent: The members that take no part. That is possible only if no keys are copied.
+        next_generation: The bucket gets it if members are absent, so that they drop their records.
     """
 
     stamp: _Number
@@ -64,6 +68,8 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     has_spare: bool
     target: bytes
     generation: _Number = 0
+    absent: tuple[NodeId, ...] = ()
+    next_generation: _Number = 0
 
     @property
     def are_keys_in_spare(self) -> bool:
@@ -280,7 +286,9 @@ def compared_facts(bucket: Bucket) -> bytes:
     """The facts of a bucket in the summary. A conversion that is over leaves no trace there."""
     shared = gossiped_facts(bucket)
     compared = ComparedFacts(shared.name, shared.floor, shared.stamp, shared.properties, shared.resized)
-    return msgspec.msgpack.encode((compared, bucket.conversion) if bucket.is_converted else compared)
+    if bucket.conversion is None or not bucket.is_converted:
+        return msgspec.msgpack.encode(compared)
+    return msgspec.msgpack.encode((compared, msgspec.structs.astuple(bucket.conversion)[:_COMPARED_FIELDS]))
 
 
 def rank_of(facts: GossipedBucket) -> tuple[object, ...]:

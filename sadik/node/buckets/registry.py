@@ -330,14 +330,16 @@ class BucketRegistry:
             properties, _ = split_updates(properties)
         return properties
 
-    def remove(self, name: bytes, stamp: int) -> int:
+    def remove(self, name: bytes, stamp: int, **facts: Any) -> int:
         """Give an empty, plain bucket the properties of a new one, and list it no more until its next write.
 
         Its floor stays, because other nodes may still send old values.
         """
         bucket = self.for_merge(name)
         stamp = max(stamp, bucket.stamp + 1)
-        return self.update(bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True)
+        return self.update(
+            bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True, **facts
+        )
 
     def convert(self, name: bytes, conversion: Conversion) -> int:
         """Record a step of a conversion; returns the engine's ticket. Raises as ``for_write``."""

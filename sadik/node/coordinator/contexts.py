@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from sadik.causality.context import decode_whole, encode_context, is_flush
 from sadik.errors import InvalidContext
 from sadik.kernels import versions
+from sadik.members.membership import Membership
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import node_hint
+from sadik.node.data.census import marked_foreign
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 
@@ -18,18 +20,21 @@ class Contexts:
 
     Args:
         key: Authenticates the contexts of this cluster.
-        purged: Gives the timestamp below which the cluster purges tombstones.
     """
 
-    def __init__(self, batches: Batches, store: Store, key: bytes, purged: Callable[[], int]) -> None:
-        self._batches, self._store, self._key, self._purged = batches, store, key, purged
+    def __init__(self, batches: Batches, store: Store, key: bytes, members: Membership) -> None:
+        self._batches, self._store, self._key, self._members = batches, store, key, members
+        self._proofs = members.proofs
 
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
         entries = record.context() if entries is None else entries
         has_choice = not (self._batches.is_alone or self._store.buckets.is_exact(record.bucket))
         # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
-        floor = max(record.floor, self._purged() - 1) if has_choice else record.floor
+        purged = (
+            self._proofs.forgotten.stamp if self._store.is_in_census(record) else self._proofs.purged_here
+        )
+        floor = max(record.floor, purged - 1) if has_choice else record.floor
         if not (entries or floor):
             return b""
         hint = node_hint(record.fastest or self._batches.node) if has_choice else None
@@ -48,4 +53,8 @@ class Contexts:
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if is_flush(floor):
             record.floor = max(record.floor, floor)
+        if not bucket.is_exact and self._members.absent():
+            known = dict(versions.context(record.stored))
+            if any(stamp > known.get(actor, 0) for actor, stamp in entries):
+                return marked_foreign(entries)
         return entries

@@ -85,6 +85,13 @@ def proof_needed(value: versions.Value) -> int:
     return value.stamp + _BACKDATED if value.expires_at_ms < 0 else min(value.stamp + _BACKDATED, expiry)
 
 
+def is_proven(stored: bytes, proven: int) -> bool:
+    """Return True if a proof covers all of a key's version set."""
+    if versions.stamp_max(stored) >= proven:
+        return False
+    return max(map(proof_needed, versions.decode(stored)[1]), default=0) < proven
+
+
 def expired_string(value: versions.Value) -> versions.Value:
     """The tombstone that stands for an expired string. Its metadata keeps the string's ``proof_needed``."""
     needed = min(proof_needed(value), (1 << 64) - 1).to_bytes(8, "little")

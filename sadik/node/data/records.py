@@ -422,7 +422,7 @@ class Record:
         """Give a live field another expiry, -1 for none. Raises as ``put``.
 
         Args:
-            proven: ``Store.proven``.
+            proven: ``Store.proven_for``.
         """
         view, dot_source = self._whole_view(), self.dot_source
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))

@@ -19,6 +19,7 @@ from sadik.kernels import versions
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.batch_store import BatchStore
+from sadik.node.data.census import Census
 from sadik.node.data.items import HashedKey, Item, digest_in
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
@@ -39,6 +40,8 @@ class Store(BatchStore):
     Attributes:
         horizon: No other node can hold a value below this stamp that this node lacks.
         proven: Every replica durably has every write below this stamp, and no older copy can arrive.
+        census: Set while tombstones are purged without some absent members.
+        on_removed: Gets the digests of removed records.
         on_ended: Gets the digests of the keys whose collections a merge has ended.
         on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
     """
@@ -62,8 +65,22 @@ class Store(BatchStore):
         self.backdating.reach_ms = min(underway_ms, WALL_MS_MAX)
         self.horizon = horizon
         self.proven = 0
+        self.census: Census | None = None
+        self.on_removed: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_ended: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_gap: Listeners[[]] = Listeners()
+
+    @property
+    def proven_max(self) -> int:
+        """The stamp below which some tombstones may be purged."""
+        return self.proven if self.census is None else self.census.proven
+
+    def proven_for(self, record: Record) -> int:
+        """The stamp below which the tombstones of a record may be purged."""
+        return 0 if self.is_in_census(record) else self.proven_max
+
+    def is_in_census(self, record: Record) -> bool:
+        return self.census is not None and self.census.has(record.digest, record.name)
 
     # Version sets from other nodes, and for them.
 
@@ -211,6 +228,7 @@ class Store(BatchStore):
         if has_listeners:
             self.changes.tell(None)
         self.observer.remove(gone)
+        self.on_removed(gone)
         for space, removed in by_space(entries).items():
             if not space & ELEMENTS:
                 for entry in removed:
@@ -226,5 +244,6 @@ class Store(BatchStore):
         self.changes.track_removal(digests)
         self.engine.remove_many(digests)
         self.observer.remove(digests)
+        self.on_removed(digests)
         if self.trees is not None:
             self.trees.update(n, len(digests), b"".join(digests), fingerprints, bytes(len(fingerprints)))

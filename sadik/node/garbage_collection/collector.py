@@ -5,7 +5,8 @@
 * An expired value or a tombstone is kept while it hides an older sibling, which would otherwise reappear.
 * A value below its bucket's truncation timestamp (FLUSHDB) is removed.
 * A tombstone is purged once every replica has it (``Store.proven``), or after the horizon. A clock entry
-  without values is dropped when no other replica can hold what it covers. Both wait while a node is down.
+  without values is dropped when no other replica can hold what it covers. While a node is down, only
+  the tombstones outside ``Store.census`` are purged.
 * A key with nothing left is removed from the engine.
 
 Expired keys are found by their deadlines (``Store.deadlines``), and tombstones by their flag
@@ -25,6 +26,7 @@ from sadik.ids import stamp_at
 from sadik.kernels import deadlines, typed, versions
 from sadik.node.buckets.registry import ELEMENTS, Bucket
 from sadik.node.data import pruning
+from sadik.node.data.items import digest_in
 from sadik.node.data.pruning import collect
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
@@ -321,7 +323,9 @@ class Collector:
         Args:
             by_age: Purge by age alone, as if no node had ever been down.
         """
-        bucket = self._store.buckets.of(name)
+        bucket, census = self._store.buckets.of(name), self._store.census
+        if census is not None and census.may_purge((digest_in(bucket, name), name, stored), census.proven):
+            return b""
         return self._prune_set(bucket, name, stored, versions.decode(stored), self._clock.wall_ms(), by_age)
 
     def _prune_set(

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from sadik.kernels import versions
-from sadik.node.buckets.registry import Bucket
-from sadik.node.data.pruning import proof_needed
+from sadik.node.buckets.registry import ELEMENTS, Bucket
+from sadik.node.data.pruning import is_proven
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sifting import sift
 from sadik.node.ranges import LAST_DIGEST
@@ -30,15 +30,8 @@ ToLeaders = Callable[[Sequence[Entry], int], None]
 """Passes records of strongly consistent buckets to their leaders, with the current time."""
 
 
-def _is_proven(stored: bytes, proven: int) -> bool:
-    """Return True if the proof covers all of a key's version set."""
-    if versions.stamp_max(stored) >= proven:
-        return False
-    return max(map(proof_needed, versions.decode(stored)[1]), default=0) < proven
-
-
 class TombstoneSweeper:
-    """Purges the tombstones below ``Store.proven`` whenever that rises, and counts them in ``removed``."""
+    """Purges the tombstones below ``Store.proven_max`` whenever it rises. ``removed`` counts them."""
 
     def __init__(self, store: Store, to_leaders: ToLeaders) -> None:
         self.removed = 0
@@ -73,10 +66,10 @@ class TombstoneSweeper:
         if self._after is None and not self._begin():
             return False
         engine, began_ns = self._store.engine, self._clock.monotonic_ns()
-        self._proven = min(self._proven, self._store.proven)
+        self._proven = min(self._proven, self._store.proven_max)
         page = engine.scan_packed(self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
         gone: list[Entry] = []
-        wanted = sift(page, engine, self._store.buckets, self._store.proven, self._exact, self._hiding)
+        wanted = sift(page, engine, self._store.buckets, self._store.proven_max, self._exact, self._hiding)
         readable = [entry for entry in engine.entries(wanted) if entry.value]
         for space, entries in by_space(readable).items():
             bucket = self._store.buckets.of(entries[0].name)
@@ -101,17 +94,24 @@ class TombstoneSweeper:
         # The next proof asks for a sweep anyway. If sweeps are long, that one serves this proof, too.
         if not is_asked and self._read >= _LONG_SWEEP and rested_ns < _LONG_REST_NS:
             return False
-        is_due = is_asked or store.proven not in (0, self._proven)
+        is_due = is_asked or store.proven_max not in (0, self._proven)
         if not is_due and rested_ns < _EXACT_INTERVAL_NS:
             return False
         self._exact = {name for name, bucket in store.buckets.by_name.items() if bucket.is_exact}
         if not (is_due or self._exact):
             self._ended_ns, self._wasted_ns = self._ended_ns + rested_ns, 0
             return False
-        self._after, self._proven, self._wasted_ns = b"", store.proven, 0
+        self._after, self._proven, self._wasted_ns = b"", store.proven_max, 0
         self._began_ms, self._read = self._asked_ms, 0
         return True
 
     def _purgeable(self, entries: Sequence[Entry], bucket: Bucket) -> list[Entry]:
         """Select the tombstones of one space that may be purged now."""
-        return [entry for entry in entries if _is_proven(entry.value or b"", self._store.proven)]
+        census, proven = self._store.census, self._store.proven_max
+        if census is not None:
+            return [
+                one for one in entries if census.may_purge((one.digest, one.name, one.value or b""), proven)
+            ]
+        if entries[0].space & ELEMENTS:
+            return [entry for entry in entries if versions.stamp_max(entry.value or b"") < proven]
+        return [entry for entry in entries if is_proven(entry.value or b"", proven)]

@@ -1,1 +1,1 @@
-"""Decides when deletes may be forgotten: by a proof of all members, or else by their age."""
+"""Decides when deletes may be forgotten: by a proof of the connected members, or else by their age."""

@@ -1,7 +1,7 @@
 """Proves again and again that every replica has every write below a stamp, and that no older copy exists.
 
-The member with the least name leads. A proof needs all members anyway, so it needs no election. Each step
-begins when all members have done the step before it:
+The connected member with the least name leads. A proof needs all connected members, so it needs no election.
+Each step begins when all of them have done the step before it:
 
     DRAIN     every write that was made before the stamp has reached one of its replicas
     COMPARE   it has reached all of them
@@ -9,7 +9,13 @@ begins when all members have done the step before it:
     RECORD    no power cut can undo this, and an older copy of a disk can be recognised
     FORGET    tombstones below the stamp go
 
-``tests/node/purging/test_model.py`` shows that each step is needed.
+While members are absent, the proof is partial, and has three more steps before RECORD:
+
+    CENSUS    the records that absent members may hold are known, and keep their tombstones
+    DISCARD   no hint for these members has a value that another tombstone replaces
+    DRAIN     neither has a message
+
+The models in ``tests/node/purging`` show why the steps are needed.
 """
 
 from __future__ import annotations
@@ -24,6 +30,7 @@ from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, stamp_at
 from sadik.members.membership import Membership
 from sadik.members.proof_record import NO_PROOF, Proof
+from sadik.node import levels
 from sadik.node.background import BackgroundWorker
 from sadik.node.purging.messages import LEVEL, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.participant import ProofParticipant
@@ -39,7 +46,7 @@ Replies = dict[NodeId, ProofReply]
 
 
 class ProofLeader(BackgroundWorker):
-    """Leads the proofs while this node has the least name of all members.
+    """Leads the proofs while this node has the least name of the connected members.
 
     Args:
         margin_ms: How far the stamp of a new write may lie behind the slowest clock.
@@ -65,19 +72,20 @@ class ProofLeader(BackgroundWorker):
         while True:
             reason = ""
             try:
-                if min(self._members.present(), default=None) == self._members.me:
-                    await self._prove()
+                nodes = sorted(self._participant.group())
+                if nodes[:1] == [self._members.me]:
+                    await self._prove(nodes)
             except SadikError as error:
                 reason = str(error)
             await self._wait(self.pause_s, reason)
 
-    async def _prove(self) -> None:
+    async def _prove(self, nodes: list[NodeId]) -> None:
         """Make one proof after the other. Raises SadikError when something disturbs a member."""
-        self._members.check_level(LEVEL, "proofs")
-        nodes = sorted(self._members.present())
+        is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
+        self._members.check_level(levels.ABSENCES if is_partial else LEVEL, "proofs", among=nodes)
         self._first = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
-        if len({reply.cluster for reply in self._first.values()}) > 1:
-            raise Unavailable("the members know different layouts or members")
+        if len({cluster, *(reply.cluster for reply in self._first.values())}) > 1:
+            raise Unavailable("the members have different layouts, members or links")
         before = await self._drain()
         await self._step(ProofStep.GIVE_BACK)
         drained = await self._drain()
@@ -87,7 +95,12 @@ class ProofLeader(BackgroundWorker):
             # This is the second DRAIN of this proof, and the first one of the next.
             drained = await self._drain()
             proof = Proof(1 + max(reply.recorded for reply in drained.values()), stamp)
-            await self._step(ProofStep.RECORD, {node: drained[node].wall_ms for node in nodes}, proof)
+            times = {node: drained[node].wall_ms for node in nodes}
+            if is_partial:
+                await self._step(ProofStep.CENSUS, times)
+                await self._step(ProofStep.DISCARD, proof=proof)
+                await self._drain()
+            await self._step(ProofStep.RECORD, times, proof)
             await asyncio.sleep(self.pause_s)
             await self._step(ProofStep.FORGET, proof=proof)
             self.waits, self._waited_s = "", 0.0
@@ -108,8 +121,9 @@ class ProofLeader(BackgroundWorker):
         self, step: ProofStep, after: Mapping[NodeId, int] | None = None, proof: Proof = NO_PROOF
     ) -> Replies:
         """Return once all members have done a step."""
+        directories = [reply.directory for reply in self._first.values() if step == ProofStep.FORGET]
         requests = {
-            node: ProofRequest(step, first.epoch, after[node] if after else 0, proof)
+            node: ProofRequest(step, first.epoch, after[node] if after else 0, proof, directories)
             for node, first in self._first.items()
         }
         replies: Replies = {}

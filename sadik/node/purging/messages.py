@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -9,6 +10,7 @@ from msgspec import field
 
 from sadik.comms.messages import Packed, Unsigned
 from sadik.members.proof_record import NO_PROOF, Proof
+from sadik.node.data.items import Item
 
 LEVEL: Final = 7
 """The feature level of proofs."""
@@ -32,15 +34,27 @@ class ProofStep(IntEnum):
     """Remove the values that had ended at the time ``after``. Then sync, and store the proof."""
     FORGET = 6
     """Forget the deletes below the stamp of the proof."""
+    CENSUS = 7
+    """Take the census unless there is one, and remove the values that had ended at the time ``after``."""
+    DISCARD = 8
+    """Remove the hints for absent members that the proof makes obsolete."""
+    CHECK = 9
+    """Tell a fallback which of its ``hints`` are obsolete. This is part of the fallback's DISCARD."""
 
 
 class ProofRequest(Packed, frozen=True):
-    """A step for one member. A member in another epoch does no step but SUSPEND."""
+    """A step for one member. A member in another epoch does no step but SUSPEND and CHECK.
+
+    Attributes:
+        directories: In FORGET, the ids of the data directories that have stored the proof.
+    """
 
     step: ProofStep
     epoch: bytes = b""
     after: Unsigned = 0
     proof: Proof = NO_PROOF
+    directories: Sequence[Unsigned] = ()
+    hints: Sequence[Item] = ()
 
 
 class ProofReply(Packed, frozen=True):
@@ -49,12 +63,13 @@ class ProofReply(Packed, frozen=True):
     Attributes:
         waits: The reason why the step is not done, or empty.
         epoch: Changes with every event that may undo an earlier step, such as a restart.
-        cluster: A digest of the layout and of the members' names.
+        cluster: A digest of the layout, of the members' names, and of those that are absent.
         rounds: The number of the last round of exchange that the member has begun.
         hops: The rounds that a write may need from one replica to all others.
         recorded: The number of the last proof that the member has stored.
         lost_ms: The last time at which the member may have lost data; 0 for never.
         evicted: In the reply to SUSPEND, the member's ``EvictionTombstones.forgotten``.
+        obsolete: In the reply to CHECK, a flag for each hint.
     """
 
     waits: str
@@ -66,3 +81,5 @@ class ProofReply(Packed, frozen=True):
     recorded: Unsigned
     lost_ms: Unsigned
     evicted: dict[bytes, Unsigned] = field(default_factory=dict)
+    directory: Unsigned = 0
+    obsolete: bytes = b""

@@ -1,39 +1,45 @@
 """A member's part in a proof: it does the leader's steps, and stops forgetting at any disturbance.
 
 A replica that is being filled gets old records in any order, such as the head of a collection before its
-elements. So a proof counts only until the next restart, broken link, move, restore or loss of data.
+elements. So a proof counts only until the next restart, change of links, move, restore or loss of data.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
 
 import numpy as np
 
 from sadik.comms.endpoint import Endpoint, replies_in
-from sadik.comms.messages import Kind
+from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId, stamp_ms
 from sadik.kernels import digest, versions
 from sadik.members.membership import Membership
-from sadik.node.barrier import Barrier
+from sadik.members.proof_record import Proof
+from sadik.node.barrier import ALL_ABSENT, Barrier
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
+from sadik.node.purging.partial import PartialProofs
 from sadik.node.rebalancing.moves import MoveService
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 
+_CLEARING: Final = "removes the elements of deleted keys"
+
 
 class ProofParticipant:
-    """Answers PROOF calls, and sets ``Store.proven``.
+    """Answers PROOF calls, and sets ``Store.proven`` or ``Store.census``.
 
     Args:
         has_cleared: ``Collector.has_cleared``.
         sync: Returns once all writes to the data and to the hints are on disk.
         purged: ``Retention.purged`` of all features.
+        make_partial: Creates the state of a new epoch.
     """
 
     def __init__(
@@ -49,7 +55,9 @@ class ProofParticipant:
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],
         purged: Callable[[], dict[bytes, int]],
+        make_partial: Callable[[], PartialProofs],
     ) -> None:
+        self._make_partial, self._partial = make_partial, make_partial()
         self.purged = purged
         self._members = members
         self._record = members.proofs
@@ -62,6 +70,8 @@ class ProofParticipant:
         self._sync = sync
         self._suspensions = self._losses = 0
         members.subscribe(lambda view: self.suspend())
+        # An absent member may get records as soon as it has a link, before it enters the view.
+        peers.watch(lambda peer: self.suspend(), lambda node, reason: self.suspend())
         # The step DRAIN waits for the requests under way, and then probes all nodes.
         self.endpoint = Endpoint(
             peers,
@@ -73,10 +83,15 @@ class ProofParticipant:
             round_trips=2 + REQUEST_ROUND_TRIPS,
         )
 
+    def group(self) -> set[NodeId]:
+        """The nodes that take part in a proof: all members, or else all nodes that this one is linked to."""
+        members = self._members
+        return {members.me, *members.linked()} if members.absent() else members.present()
+
     def suspend(self) -> None:
         """Stop removing tombstones until a new proof is complete."""
         self._suspensions += 1
-        self._store.proven = 0
+        self._store.proven, self._store.census, self._partial = 0, None, self._make_partial()
         self._exchange.merges_moving = False
 
     def note_loss(self) -> None:
@@ -89,7 +104,7 @@ class ProofParticipant:
         if self._store.engine.losses != self._losses:
             self._losses = self._store.engine.losses
             self.note_loss()
-        if self._now_ms() < stamp_ms(self._store.proven):
+        if self._now_ms() < stamp_ms(self._store.proven_max):
             self.suspend()
 
     async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
@@ -103,7 +118,7 @@ class ProofParticipant:
         """
         members = self._members
         replies = await self._suspend_all()
-        damaged = _damaged_since(replies, made_ms)
+        damaged, purged = _damaged_since(replies, made_ms), self._record.purged_anywhere
         evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
         # The horizon of a node alone lies in the future, and ends no tombstone.
         horizon = self._store.horizon if stamp_ms(self._store.horizon) < self._now_ms() else 0
@@ -111,7 +126,7 @@ class ProofParticipant:
         def is_outdated(item: Item) -> bool:
             place, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
-            forgotten = max(self._record.forgotten.stamp, horizon, evicted.get(bucket.name, 0))
+            forgotten = max(purged, horizon, evicted.get(bucket.name, 0))
             if bucket.life:
                 # The bucket has kept no tombstones while it was exact.
                 forgotten = max(forgotten, bucket.stamp)
@@ -141,25 +156,30 @@ class ProofParticipant:
     async def _answer(self, sender: NodeId, request: ProofRequest) -> ProofReply:
         if sender != self._members.me and sender not in self._members.linked():
             raise InvalidRequest(f"node {sender} is not a member here")
-        waits = ""
+        waits, obsolete = "", b""
         if request.step == ProofStep.SUSPEND:
             self.suspend()
+        elif request.step == ProofStep.CHECK:
+            obsolete = self._partial.find_obsolete(request.hints, request.proof.stamp)
         elif request.epoch == self._epoch():
             waits = await self._do(request)
         return ProofReply(
             waits=waits,
             epoch=self._epoch(),
-            cluster=self._cluster(),
+            cluster=self.cluster(),
             wall_ms=self._now_ms(),
             rounds=self._exchange.rounds_begun,
             hops=self._exchange.hops,
-            recorded=(self._record.recorded or self._record.forgotten).number,
+            recorded=self._record.number,
             lost_ms=self._record.lost_ms,
             evicted=self.purged() if request.step == ProofStep.SUSPEND else {},
+            directory=self._members.facts.directory,
+            obsolete=obsolete,
         )
 
     async def _do(self, request: ProofRequest) -> str:
         """Work on a step. Returns the reason why it is not done yet, or ``""``."""
+        census = self._store.census
         match request.step:
             case ProofStep.DRAIN:
                 return await self._drain()
@@ -169,12 +189,19 @@ class ProofParticipant:
                 self._exchange.merges_moving = True
                 if self._exchange.last_complete <= request.after:
                     return "has not completed its next round of exchange"
+            case ProofStep.CENSUS:
+                return await self._take_census(request)
+            case ProofStep.DISCARD:
+                return await self._discard_hints(request.proof)
             case ProofStep.RECORD if request.proof > self._record.forgotten:
-                if not self._has_cleared(request.after):
-                    return "removes the elements of deleted keys"
+                if census is None and not self._has_cleared(request.after):
+                    return _CLEARING
                 await self._sync()
-                self._record.record(request.proof)
+                (self._record.record if census is None else self._record.record_partial)(request.proof)
                 await self._sync()
+            case ProofStep.FORGET if census is not None:
+                self._record.forget_partial(request.directories)
+                census.proven = self._record.partial.stamp
             case ProofStep.FORGET if request.proof == self._record.recorded:
                 # The log has this value before the first removal.
                 self._record.forget(request.proof)
@@ -182,24 +209,49 @@ class ProofParticipant:
         return ""
 
     async def _drain(self) -> str:
-        if not all(self._members.view.up):
+        view, absent = self._members.view, self._members.absent()
+        down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        if not down <= absent:
             return "does not see all nodes"
-        if not self._hints.waiting:
+        if down.issuperset(self._hints.waiting):
+            others = sorted(self.group() - {self._members.me})
             try:
-                await self._barrier.drain(
-                    sorted(self._members.present() - {self._members.me}), TIMEOUT_MS // 3
-                )
+                await self._barrier.drain(others, TIMEOUT_MS // 3, ALL_ABSENT if absent else "")
             except SadikError as error:
                 return f"waits, because {error}"
-        return f"has hints for node {min(self._hints.waiting)}" if self._hints.waiting else ""
+        waiting = {*self._hints.waiting} - down
+        return f"has hints for node {min(waiting)}" if waiting else ""
 
-    def _cluster(self) -> bytes:
-        members = self._members
-        return digest.digest(" ".join([str(members.state.layout.mark), *sorted(members.present())]).encode())
+    async def _take_census(self, request: ProofRequest) -> str:
+        state = self._partial
+        if not await state.take_census() or state is not self._partial:
+            return "takes its census"
+        self._store.census = state.census
+        return "" if self._has_cleared(request.after) else _CLEARING
+
+    async def _discard_hints(self, proof: Proof) -> str:
+        async def ask(node: NodeId, hints: Sequence[Item]) -> bytes:
+            request = ProofRequest(ProofStep.CHECK, proof=proof, hints=hints)
+            return (await self.endpoint.call(node, request, timeout_ms=TIMEOUT_MS // 3, lane=BULK)).obsolete
+
+        try:
+            return (
+                ""
+                if await self._partial.discard_hints(proof, self._members.absent(), ask)
+                else "checks its hints"
+            )
+        except SadikError as error:
+            return f"waits, because {error}"
+
+    def cluster(self) -> bytes:
+        """A digest of the facts on which the members of a proof must agree."""
+        present, group = self._members.present(), self.group()
+        names = [*sorted(present), *sorted(present ^ group)]
+        return digest.digest(" ".join([str(self._members.state.layout.mark), *names]).encode())
 
     def _epoch(self) -> bytes:
         self.check()
-        return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self._cluster()))
+        return digest.digest(b"%d %d %b" % (self._members.facts.actor, self._suspensions, self.cluster()))
 
     def _now_ms(self) -> int:
         return max(0, self._store.clock.wall_ms())

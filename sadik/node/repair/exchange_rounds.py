@@ -14,6 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -89,7 +90,7 @@ class Exchanges(BackgroundWorker):
     Attributes:
         whole_rounds: Rounds that have compared everything with every other node.
         rounds_begun: The number of the last round that has begun.
-        last_complete: The number of the last round that has left out no key and no node of this node's part.
+        last_complete: The number of the last round that has skipped no key or live node of this node's part.
         last_with_live: The number of the last round that has compared everything with every node that is up.
         merges_moving: Rounds also merge the keys that clients are writing to.
         end_doubt: Gives up the regions that the engine cannot read.
@@ -274,12 +275,13 @@ class Exchanges(BackgroundWorker):
         losses, gaps, failures = self._hints.losses, self._gaps, self._failures
         view = self._view
         self.rounds_begun += 1
-        has_all = partition is None and view is not None and all(view.up)
+        has_all = partition is None and view is not None
+        down = () if view is None else {*view.nodes}.difference(compress(view.nodes, view.up))
         try:
             for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
                 if node == self._me or not (everybody or node > self._me):
                     continue
-                if requested or node not in self._hints.waiting:
+                if requested or node not in self._hints.waiting or node in down:
                     await self._exchange(node, partition, everybody=everybody)
                     continue
                 has_all = False
@@ -293,7 +295,12 @@ class Exchanges(BackgroundWorker):
                 self._losses_repaired, self._gaps_filled = losses, gaps
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_with_live = self.rounds_begun
-            if has_all and view is self._view and not self._has_left_out_keys():
+            if (
+                has_all
+                and view is self._view
+                and failures == self._failures
+                and not self._has_left_out_keys()
+            ):
                 self.last_complete = self.rounds_begun
         finally:
             self._running = False
@@ -302,7 +309,7 @@ class Exchanges(BackgroundWorker):
     def _has_left_out_keys(self) -> bool:
         done = self._round
         is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
-        return bool(self._errors or done.unbuilt or done.keys_moving or done.keys_refused or not is_whole)
+        return bool(done.unbuilt or done.keys_moving or done.keys_refused or not is_whole)
 
     async def _repair_unreadable(self, *, whole: bool) -> None:
         """Repair this node's unreadable records, or give them up.

@@ -5,8 +5,8 @@ fallback, as with three nodes and N=3, a primary keeps only the key, and later s
 million writes to one key are one small hint.
 
 * Nothing is evicted. A full store refuses hints. The writes go on, and an exchange brings them.
-* Every hint ends once: delivered, expired, or dropped because it cannot be read. After each loss replicas are
-  compared (``losses``).
+* Every hint ends once: delivered, expired, or dropped because it cannot be read. That of a purged record
+  counts as delivered. After each loss replicas are compared (``losses``).
 * A hint is removed when its owner has it on disk, unless another write has joined it meanwhile.
 * A hint expires ``age_ms`` after the last change of its set, because older hints could revive deleted data.
 
@@ -19,7 +19,6 @@ import logging
 from array import array
 from collections.abc import Callable, Collection, Iterator, KeysView, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from sadik.env.clock import Clock
@@ -32,6 +31,7 @@ from sadik.kernels.buffers import Buffer
 from sadik.node.data.items import Item
 from sadik.node.ranges import digest_range
 from sadik.node.repair.hint_records import Hint, OwnerRange, decode
+from sadik.node.repair.hint_statistics import HintStatistics, OwnerStatistics
 from sadik.storage.engine import ABSENT, DIGEST_BYTES, STORED, Engine
 
 log = logging.getLogger("sadik.hints")
@@ -45,38 +45,6 @@ _PAGE_HINTS: Final = 256
 _PREFIXES: Final = 1 << 16
 
 Ending = Literal["delivered", "expired", "dropped"]
-
-
-@dataclass(frozen=True, slots=True)
-class OwnerStatistics:
-    """The counts of one owner's hints, of which ``sets`` have a version set.
-
-    ``bytes`` is estimated from the number of hints. No hint is older than the Unix time ``oldest_ms``, once
-    ``expire`` has seen all hints of the last run.
-    """
-
-    hints: int
-    sets: int
-    bytes: int
-    oldest_ms: int
-
-
-@dataclass(frozen=True, slots=True)
-class HintStatistics:
-    """The counts of present hints, and totals since the start of the process.
-
-    ``stored = delivered + expired + dropped + present``. Hints of the last run count as stored. ``sets``
-    counts the present hints with a version set.
-    """
-
-    stored: int
-    delivered: int
-    expired: int
-    dropped: int
-    present: int
-    sets: int
-    bytes: int
-    bytes_max: int
 
 
 class HintPage(NamedTuple):
@@ -449,7 +417,9 @@ class HintStore:
 
     # Delivery and age
 
-    def take(self, owner: NodeId, after: bytes, count: int, bytes_max: int) -> HintPage:
+    def take(
+        self, owner: NodeId, after: bytes, count: int, bytes_max: int, *, only_sets: bool = False
+    ) -> HintPage:
         """Check out the next page of hints for delivery. They stay stored until ``delivered``.
 
         Args:
@@ -459,10 +429,12 @@ class HintStore:
             StorageError: The engine could not remove expired or unreadable hints.
         """
         keeper = self._owners.get(owner)
-        if keeper is None:
+        if keeper is None or (only_sets and not self._engine.count(keeper.set_space)):
             return HintPage([], None)
         page = self._page(keeper, after, count, bytes_max)
-        hints = [hint for hint in page.hints if hint.place not in keeper.taken]
+        hints = [
+            hint for hint in page.hints if hint.place not in keeper.taken and (hint.set or not only_sets)
+        ]
         keeper.taken.update((hint.place, False) for hint in hints)
         return HintPage(hints, page.after)
 
@@ -473,7 +445,7 @@ class HintStore:
                 self._owners[hint.owner].taken.pop(hint.place, None)
 
     def delivered(self, hints: Sequence[Hint]) -> int:
-        """Remove hints that their common owner has on disk, unless they have changed. Returns how many.
+        """Remove hints that their common owner no longer needs, unless they have changed. Returns how many.
 
         Raises:
             StorageError: The engine did not remove them all; the rest stays, and may be taken again.
@@ -484,6 +456,16 @@ class HintStore:
             return 0
         places = [hint.place for hint in hints if keeper.taken.pop(hint.place, True) is False]
         return self._end(keeper, places, "delivered")
+
+    def discard_keys(self, digests: Sequence[bytes]) -> None:
+        """Remove the hints that only name some removed records. After an error the delivery does so."""
+        for owner in list(self._owners.values()):
+            found = self._read(kernel.places(len(digests), b"".join(digests), owner.hash))
+            with suppress(StorageError):
+                places = [
+                    hint.place for i, hint in found if hint and not hint.set and hint.digest == digests[i]
+                ]
+                self._end(owner, places, "delivered")
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
         """Remove the hints with version sets of some buckets. Raises ``StorageError``."""

@@ -26,6 +26,9 @@ _PROCESSES: Final = (*[()] * 16, (2, 1, 1), (1, 1, 3), (1, 2, 2))
 _SITES: Final = (*[0] * 8, 2, 3)
 _ACROSS_SITES: Final = 0.25
 """The share of the trials whose buckets have properties of sites."""
+_ABSENCE_SHARE: Final = 0.1
+_NODES_WITH_ABSENCE: Final = (*[3] * 16, *[4] * 18, *[5] * 7, 6, 6, 7, 8, 10, 12)
+_ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
@@ -90,8 +93,10 @@ def draw_trial(seed: int) -> TrialPlan:
     )
     if shape is not None:
         plan = replace(plan, nodes=shape[0], sites=shape[1], processes=plan.processes * (shape[0] < 5))
+    if has_absence(seed):
+        plan = _with_absence(random.Random(f"absent nodes {seed}"), plan, keeps_size=shape is not None)
     rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
-    if plan.nodes > REPLICAS + 1 or plan.processes:
+    if plan.nodes > REPLICAS + 1 or plan.processes or plan.absent:
         # The cost of a trial grows with the square of its processes.
         rounds = range(1)
     episodes = tuple(episode for _ in rounds for episode in _draw_episodes(rng, plan))
@@ -115,6 +120,23 @@ def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         last = replace(last, acts=(*last.acts, Act("cpu_quota", 0.1, rng.getrandbits(30))))
     buckets = plan.buckets + draw_buckets(rng, ["bursts"], "burst")
     return replace(plan, episodes=(*episodes, last), buckets=buckets)
+
+
+def _with_absence(rng: random.Random, plan: TrialPlan, *, keeps_size: bool) -> TrialPlan:
+    """Keep some nodes away. The short intervals let the others purge tombstones meanwhile."""
+    nodes = plan.nodes if keeps_size or plan.processes else rng.choice(_NODES_WITH_ABSENCE)
+    absent = min(rng.choice((1, 1, 1, 2, 3)), (nodes - 1) // 2)
+    # Proofs over slow links take too long, and strongly consistent buckets need none.
+    awaits = plan.link_ms < max(_LINKS_MS) and not all("consistent" in one.properties for one in plan.buckets)
+    awaits &= rng.random() < 0.6
+    return replace(
+        plan, nodes=nodes, absent=absent, awaits_proofs=awaits, has_shipped_times=False, aftermath_s=2.0
+    )
+
+
+def has_absence(seed: int) -> bool:
+    """Whether some nodes are absent throughout the trial of a seed."""
+    return random.Random(f"absence {seed}").random() < _ABSENCE_SHARE
 
 
 def is_across_sites(seed: int) -> bool:
@@ -151,6 +173,8 @@ def episodes_of(rng: random.Random, kinds: Sequence[str]) -> list[Episode]:
 
 def _draw_episodes(rng: random.Random, plan: TrialPlan) -> list[Episode]:
     """Draw one to three acts at random times, or a fault at a protocol step."""
+    if plan.absent and rng.random() < 0.2:
+        return episodes_of(rng, [rng.choice(_ACTS_WITH_ABSENCE), _weighted(rng, ACTS)][: rng.randint(1, 2)])
     # A second fault would often excuse what partly broken links do to a cluster with fallbacks.
     if plan.nodes > REPLICAS and rng.random() < 0.25:
         return episodes_of(rng, ["break_links"])
@@ -175,6 +199,9 @@ def _draw_step(rng: random.Random, plan: TrialPlan) -> str:
         "expiry announce": "events" in workloads,
         "expiry confirm": bool(workloads & {"sessions", "limiters"}),
         "proof": not plan.has_shipped_times,
+        "proof census": plan.awaits_proofs,
+        "proof discard": plan.awaits_proofs,
+        "proof check": plan.awaits_proofs and plan.nodes > REPLICAS,
         "barrier probe": evicts or not plan.has_shipped_times,
     }
     steps = {

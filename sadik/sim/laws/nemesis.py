@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from sadik.sim.laws.faults import Faults
@@ -74,6 +75,7 @@ _HARMLESS: Final = frozenset(
 """The acts that take no replica away, so that a wipe beside them still counts as the only fault."""
 _STEP_BEATS: Final = 8
 """An aimed fault whose step does not occur within this time strikes a random node."""
+_PROOF_BEATS: Final = 25
 _PROPERTIES: Final[tuple[dict[str, Any], ...]] = (
     *({"n": n} for n in (REPLICAS, REPLICAS + 1)),
     *({"updates": updates} for updates in ("one", "spread")),
@@ -103,13 +105,51 @@ class Nemesis(Faults):
     async def run(self, episodes: Sequence[Episode]) -> None:
         """Carry out the episodes, one after another."""
         rng = random.Random(f"{self._trial.plan.seed}/nemesis")
+        if self._trial.plan.absent:
+            # A backup is copied back to all nodes.
+            later = [one for one in episodes if any(act.kind == "copy_back" for act in one.acts)]
+            async with self._absence(rng):
+                for episode in [one for one in episodes if one not in later]:
+                    await self._run_episode(episode, rng)
+            episodes = later
         for episode in episodes:
-            await self._trial.wait(rng.uniform(0.3, 1))
-            await self._prepare(episode, rng)
-            await self._trial.wait(rng.uniform(0.3, 1.5))
-            await asyncio.gather(*map(self._perform, episode.acts))
+            await self._run_episode(episode, rng)
             if episode.settles:
                 await self.recover()
+
+    async def _run_episode(self, episode: Episode, rng: random.Random) -> None:
+        await self._trial.wait(rng.uniform(0.3, 1))
+        await self._prepare(episode, rng)
+        await self._wait_for_proofs(2, rng)
+        await self._trial.wait(rng.uniform(0.3, 1.5))
+        await asyncio.gather(*map(self._perform, episode.acts))
+
+    @asynccontextmanager
+    async def _absence(self, rng: random.Random) -> AsyncIterator[None]:
+        """Keep some nodes dead or cut off."""
+        trial, is_cut = self._trial, rng.random() < 0.25
+        names = rng.sample(list(trial.ports), min(trial.plan.absent, len(trial.ports) - 1))
+        await trial.wait(rng.uniform(0.5, 2))
+        trial.troubled.open(trial.now_ms())
+        self._harms.append("absence")
+        paths = [path for name in names for path in self._around(name) if not {*path} <= {*names}]
+        async with self._holding(*names):
+            with self._cut(paths if is_cut else ()):
+                for name in () if is_cut else names:
+                    self._machines.kill(name)
+                await self._wait_for_proofs(1, rng)
+                trial.stir()
+                yield
+                await self._wait_for_proofs(rng.choice((0, 0, 0, 3)), rng)
+
+    async def _wait_for_proofs(self, count: int, rng: random.Random) -> None:
+        for _ in range(count if self._trial.plan.awaits_proofs else 0):
+            if not await self._machines.wait_step(
+                "proof forget", rng, _PROOF_BEATS * self._trial.plan.beat_s
+            ):
+                return
+            self._trial.verdict.counts["proofs during absences"] += 1
+            await self._trial.wait(1.7)
 
     async def recover(self, *, repairs: bool = False) -> bool:
         """Wait until the cluster has recovered, and repair it if data may be lost. False if it is trapped."""
@@ -306,7 +346,8 @@ class Nemesis(Faults):
     async def remove_bucket(self, rng: random.Random) -> bool:
         """Create a bucket with one key, and remove it. Each recovery checks that the key is gone."""
         ask, bucket = self.operator.ask, f"scratch{rng.getrandbits(20)}"
-        await ask("PUT", f"/v1/buckets/{bucket}", {"lww": True})
+        kind = rng.choice(("slots", "together", "consistent")) if self._trial.plan.absent else "lww"
+        await ask("PUT", f"/v1/buckets/{bucket}", {kind: True})
         is_written = (await ask("PUT", f"/v1/kv/{bucket}/key", b"value")).ok
         await self._trial.wait(1)
         if is_removed := is_written and (await ask("DELETE", f"/v1/buckets/{bucket}")).ok:

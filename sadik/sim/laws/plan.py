@@ -94,6 +94,8 @@ class TrialPlan:
             long trial does not cost much more than a short one.
         sites: The number of sites, ``z0`` and so on, to which the machines belong in turn; 0 for none.
         processes: The process counts of the first nodes. The others have one process.
+        absent: The number of nodes that are dead or cut off during all episodes.
+        awaits_proofs: Whether the faults wait until the other nodes have purged tombstones without them.
     """
 
     seed: int
@@ -109,6 +111,8 @@ class TrialPlan:
     stamina: Annotated[int, Meta(ge=1)] = 8
     sites: Annotated[int, Meta(ge=0)] = 0
     processes: tuple[Annotated[int, Meta(ge=1, le=8)], ...] = ()
+    absent: Annotated[int, Meta(ge=0)] = 0
+    awaits_proofs: bool = False
 
     @property
     def has_users(self) -> bool:
@@ -136,6 +140,7 @@ class TrialPlan:
         ]
         lines[0] += f", {self.sites} sites" if self.sites else ""
         lines[0] += f", processes {'+'.join(map(str, self.processes))}" if self.processes else ""
+        lines[0] += f", {self.absent} absent" if self.absent else ""
         for one in self.buckets:
             properties = "".join(f" {name}={value}" for name, value in one.properties.items())
             clients = ", ".join(one.workloads) + f" at {one.site}" * bool(one.site)

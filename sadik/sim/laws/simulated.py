@@ -45,6 +45,7 @@ from sadik.storage.log_engine import LogEngine
 _CLIENTS_HOST: Final = "127.9.0.1"
 _SHORT_TIMES: Final = Shape(exchange_interval_ms=4000, request_timeout_ms=1000, gossip_interval_ms=400)
 _SHORT_PROOF_PAUSE_S: Final = 1.0
+_PURGING_EXCHANGE_MS: Final = 1200
 _MEMORY_BYTES: Final = 1 << 30
 _LEAST_LATENCY_S: Final = 0.0002
 _DEAF_S: Final = (0, *[0.1] * 3, 0.3)
@@ -227,6 +228,9 @@ class SimulatedMachines:
 
     async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
         network, copies = self._cluster.network, {}
+        if not self._plan.has_shipped_times:
+            # The copies of a backup fit together only if they are made within the pause of a proof.
+            gap_s = min(gap_s, _SHORT_PROOF_PAUSE_S / len(names))
         for node in self._nodes.values():
             network.close_path(node.host, _CLIENTS_HOST)
         for name in names:
@@ -258,10 +262,11 @@ def _without_figures_of_the_machine() -> Iterator[None]:
 def _shape_of(plan: TrialPlan) -> Shape:
     times = shipped() if plan.has_shipped_times else _SHORT_TIMES
     aims_at_proof = any(act.at.startswith("proof") for episode in plan.episodes for act in episode.acts)
+    # A frequent exchange would hide the bugs that it repairs, but a proof waits for one.
+    exchange_ms = (times if plan.seed % 2 or aims_at_proof else shipped()).exchange_interval_ms
     return replace(
         times,
-        # A frequent exchange would hide the bugs that it repairs, but a proof waits for one.
-        exchange_interval_ms=(times if plan.seed % 2 or aims_at_proof else shipped()).exchange_interval_ms,
+        exchange_interval_ms=_PURGING_EXCHANGE_MS if plan.awaits_proofs else exchange_ms,
         nodes=plan.nodes,
         spares=SPARES,
         zones=plan.sites,

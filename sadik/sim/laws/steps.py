@@ -103,11 +103,11 @@ class StepWatcher:
     def watch_expiry(self, node: SimNode) -> None:
         """Observe a started node's confirmations of expiry, which look like any other read on the wire."""
         confirmer = node.node.expiry_confirmer
-        confirm: Callable[..., None] = confirmer.confirm
+        confirm: Callable[..., object] = confirmer.confirm
 
-        def observed(*arguments: object) -> None:
+        def observed(*arguments: object) -> object:
             self._see(_Event("expiry confirm", node.name))
-            confirm(*arguments)
+            return confirm(*arguments)
 
         vars(confirmer)["confirm"] = observed
 

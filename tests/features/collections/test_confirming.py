@@ -21,7 +21,8 @@ class Confirmation:
         targets = SimpleNamespace(n=4, primaries=np.array([range(4)]))
         self.view = SimpleNamespace(targets=lambda *_: targets, partition_of=lambda digest: 0)
         self.view.sites, self.view.up = [0] * 4, [number < live for number in range(4)]
-        ExpiryConfirmer(self, self.node.store).confirm([self.node.plant(head(10, 50))], self.done)
+        keys = [self.node.plant(head(10, 50))]
+        self.done([], ExpiryConfirmer(self, self.node.store).confirm(keys, self.done))
 
     def done(self, confirmed, failed):
         self.outcomes += [True] * len(confirmed) + [False] * len(failed)

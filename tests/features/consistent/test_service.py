@@ -58,12 +58,13 @@ def test_an_idle_exact_bucket_stores_nothing():
     run(story())
 
 
-def test_a_bucket_stays_plain_while_a_member_without_data_is_down():
+def test_a_bucket_with_keys_stays_plain_while_a_member_without_data_is_down():
     async def story():
         async with cluster(4, spares=1, engine="log") as one:
+            await one.set("n1", b"k", b"v")
             one.crash("n4")
             await one.pass_s(0.5)
-            with pytest.raises(Unavailable, match=r"n4 cannot be reached; nothing was done"):
+            with pytest.raises(Unavailable, match=r"n4 cannot be reached.*; nothing was done"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(consistent=True))
             assert await call(one, "n2", "SET", "k", "v") == OK
             assert not any(one.node(name).buckets.is_exact(BUCKET) for name in one.lives)

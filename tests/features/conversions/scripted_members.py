@@ -65,6 +65,7 @@ class Members:
         self.bucket = self.buckets.for_write(BUCKET)
         self.on_cancel = Listeners()
         members = SimpleNamespace(view=self.view, present=lambda: self.present, check_level=self.check_level)
+        members.has_level = lambda level: False
         self.driver = Conversions(members, self.store, self, self, self, self, self)
         self.buckets.on_change = self.driver.on_bucket
 

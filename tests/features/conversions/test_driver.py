@@ -112,7 +112,7 @@ async def test_a_conversion_that_cannot_begin_pauses_nobody(monkeypatch):
     with pytest.raises(LimitReached):
         await members.driver.run(b"new", TAGS)
     members.up.remove("n3")
-    with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
+    with pytest.raises(Unavailable, match=r"n3 cannot be reached: .*`sadik remove n3`; nothing was done"):
         await members.convert()
     members.hear("copying")
     with pytest.raises(Unavailable, match="is being converted"):

@@ -150,10 +150,11 @@ def test_a_key_that_only_one_replica_has_is_kept_and_so_are_siblings():
 def test_a_change_is_refused_by_name_while_a_node_is_down():
     async def story():
         async with serving(3, "plain") as nodes:
-            await nodes.kill("n3")
             caller = nodes.caller("n1")
+            await caller("SET", "k", "v")
+            await nodes.kill("n3")
             reply = await set_properties(caller, together=True)
-            assert "n3 cannot be reached; nothing was done" in reply.text
+            assert "`sadik remove n3`; nothing was done" in reply.text
             assert await caller("SET", "k", "v") == OK
 
     run(story())

@@ -252,7 +252,7 @@ def test_a_read_repairs_nothing_that_is_flushed() -> None:
 
 
 def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
-    """A node that is asked first and does not answer: nothing was done. One that does not confirm: unknown,
+    """Most nodes do not answer the first question: nothing was done. One does not confirm: unknown,
     and it spreads by itself from then on.
     """
 
@@ -265,7 +265,7 @@ def test_a_flush_says_whether_it_may_have_hidden_anything() -> None:
                     await one.node("n1").bucket_changes.flush([b"0"])
                 return caught.value
 
-            one.cut("n3")
+            one.cut("n1")
             assert not (await flush()).maybe_applied
             await one.settle()
             assert (await one.get("n3", keys[0])).value == b"v"

@@ -45,11 +45,12 @@ def test_a_bucket_that_was_flushed_serves_as_soon_as_it_is_exact():
     run(story())
 
 
-def test_all_nodes_must_be_up():
+def test_all_nodes_must_be_up_for_a_copy():
     async def story():
         async with cluster(3) as one:
+            await one.set("n1", b"k", b"v")
             await one.isolate("n3")
-            with pytest.raises(Unavailable, match="n3 cannot be reached; nothing was done"):
+            with pytest.raises(Unavailable, match=r"n3 cannot be reached.*; nothing was done"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, EXACT)
             assert not one.node("n1").buckets.is_exact(BUCKET)
 

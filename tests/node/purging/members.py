@@ -27,7 +27,10 @@ class Member:
         self.proofs = ProofRecord({}, lambda name, value: self.events.append("save"), is_founder=True)
         self.is_cleaned_up = self.has_cleared = True
         self.peer_lost_ms, self.drain_error = 0, None
-        self.facts, self.state = SimpleNamespace(actor=1), SimpleNamespace(layout=SimpleNamespace(mark=1))
+        self.facts, self.state = (
+            SimpleNamespace(actor=1, directory=0),
+            SimpleNamespace(layout=SimpleNamespace(mark=1)),
+        )
         self.view = SimpleNamespace(
             nodes=["n1", "n2"],
             up=[True, True],
@@ -48,6 +51,7 @@ class Member:
             has_cleared=lambda time_ms: self.has_cleared,
             sync=self.sync,
             purged=dict,
+            make_partial=lambda: None,
         )
 
     def ask(self, step, **fields):
@@ -58,6 +62,12 @@ class Member:
 
     def subscribe(self, on_view):
         self.on_view = on_view
+
+    def watch(self, on_up, on_down):
+        self.on_up = on_up
+
+    def absent(self):
+        return set()
 
     def present(self):
         return {"n1", "n2"}
@@ -71,7 +81,7 @@ class Member:
     async def call(self, node, kind, payload, **options):
         return encode(ProofReply("", b"", b"", 0, 0, 1, 0, self.peer_lost_ms))
 
-    async def drain(self, others, timeout_ms):
+    async def drain(self, others, timeout_ms, without):
         if self.drain_error:
             raise self.drain_error
         self.events.append(("drain", *others))

@@ -31,12 +31,16 @@ class Members:
             "n1": ProofReply("", b"1", b"c", wall_ms=9000, rounds=3, hops=1, recorded=6, lost_ms=0),
             "n2": ProofReply("", b"2", b"c", wall_ms=8000, rounds=4, hops=2, recorded=5, lost_ms=0),
         }
-        self.leader = ProofLeader(self, SimpleNamespace(endpoint=self), MARGIN_MS)
+        self.leader = ProofLeader(
+            self,
+            SimpleNamespace(endpoint=self, group=lambda: {*self.states}, cluster=lambda: b"c"),
+            MARGIN_MS,
+        )
 
     def present(self):
         return {*self.states}
 
-    def check_level(self, level, what):
+    def check_level(self, level, what, among):
         if self.level < level:
             raise Unavailable("old version")
 

@@ -20,6 +20,7 @@ PROOF = Proof(1, stamp_at(NOON))
 DISTURBANCES = {
     "request": lambda member: member.ask(ProofStep.SUSPEND, epoch=b""),
     "view": lambda member: member.on_view(member.view),
+    "link": lambda member: member.on_up(None),
     "loss": lambda member: member.store.engine.spoil(bytes(16)),
     "clock": lambda member: member.clock.pass_ms(-1),
 }

@@ -16,9 +16,10 @@ from sadik.sim.laws.workloads import WORKLOADS
 def test_a_thousand_seeds_draw_every_part():
     plans = [draw_trial(seed) for seed in range(1000)]
     buckets = [bucket for plan in plans for bucket in plan.buckets]
-    assert {plan.nodes for plan in plans} == set(range(1, 8))
+    assert {plan.nodes for plan in plans if not plan.absent} == set(range(1, 8))
+    assert max(plan.nodes for plan in plans if plan.absent) == 12
     assert {act.kind for plan in plans for episode in plan.episodes for act in episode.acts} == set(ACTS)
-    assert 450 < sum(plan.has_shipped_times for plan in plans) < 550
+    assert 400 < sum(plan.has_shipped_times for plan in plans) < 500
     for name, workload in WORKLOADS.items():
         kinds = {"consistent" in bucket.properties for bucket in buckets if name in bucket.workloads}
         assert kinds == ({False} if workload.evicts or workload.needs_siblings else {False, True}), name

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.sim.laws import simulated
-from sadik.sim.laws.drawing import draw_trial
+from sadik.sim.laws.drawing import draw_trial, has_absence
 from sadik.sim.laws.nemesis import AIMED, pair_name
 from sadik.sim.laws.outages import Outages
 from sadik.sim.laws.plan import Act, BucketPlan, Episode, TrialPlan
@@ -57,7 +57,7 @@ def test_a_repair_or_a_conversion_excuses_no_stale_read(monkeypatch):
 
 @pytest.mark.deep
 def test_seeds_draw_every_step_and_every_shape():
-    plans = [draw_trial(seed) for seed in range(3000)]
+    plans = [draw_trial(seed) for seed in range(20_000) if seed < 3000 or has_absence(seed)]
     aimed = [act for plan in plans for episode in plan.episodes for act in episode.acts if act.at]
     assert {act.at for act in aimed} == set(STEPS)
     assert {act.kind for act in aimed} == set(AIMED)

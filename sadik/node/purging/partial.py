@@ -1,0 +1,132 @@
+"""A member's extra work in a partial proof, which the connected members make without the absent ones.
+
+It takes the census, and discards the hints whose values would outlive their tombstones.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from itertools import compress, starmap
+from typing import Final
+
+from sadik.errors import CorruptRecord, LimitReached, ProtocolError, Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import versions
+from sadik.members.proof_record import NO_PROOF, Proof
+from sadik.node.background import wait_all
+from sadik.node.data.census import Census
+from sadik.node.data.items import Item
+from sadik.node.data.store import Store
+from sadik.node.pace import Pace
+from sadik.node.ranges import LAST_DIGEST
+from sadik.node.repair.hint_records import Hint
+from sadik.node.repair.hint_replay import Primaries
+from sadik.node.repair.hints import HintPage, HintStore
+from sadik.node.repair.holdings import WithoutForgotten
+
+_PAGE_KEYS: Final = 512
+_PAGE_HINTS: Final = 256
+_PAGE_BYTES: Final = 1024 * 1024
+_PAGES_IN_FLIGHT: Final = 8
+"""One page of hints at a time would not keep up with a busy queue over a slow link."""
+_CALL_NS: Final = 2_000_000_000
+"""A step works this long for each call of the leader."""
+
+AskPrimary = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
+"""Returns another node's ``find_obsolete``."""
+
+
+class PartialProofs:
+    """The state of the partial proofs of one epoch."""
+
+    def __init__(
+        self,
+        store: Store,
+        hints: HintStore,
+        primaries_of: Primaries,
+        without_forgotten: WithoutForgotten,
+        pace: Pace,
+    ) -> None:
+        self.census = Census()
+        self._store, self._hints, self._pace = store, hints, pace
+        self._primaries_of, self._without_forgotten = primaries_of, without_forgotten
+        self._now_ns = store.clock.monotonic_ns
+        self._has_census = False
+        # The proof for which hints are being checked, and the scan position of each remaining owner.
+        self._proof = NO_PROOF
+        self._unchecked: dict[NodeId, bytes] = {}
+
+    async def take_census(self) -> bool:
+        """Scan more records. Returns True once the census is complete."""
+        until_ns = self._now_ns() + _CALL_NS
+        while not self._has_census and (began_ns := self._now_ns()) < until_ns:
+            if page := self._store.engine.scan(self.census.last, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
+                self.census.add_page(page)
+            self._has_census = not page
+            await self._pace.rest(self._now_ns() - began_ns)
+        return self._has_census
+
+    async def discard_hints(self, proof: Proof, absent: Collection[NodeId], ask: AskPrimary) -> bool:
+        """Check more of the version sets that are kept for absent nodes. Returns True after the last one."""
+        if proof != self._proof:
+            self._proof, self._unchecked = proof, dict.fromkeys(sorted(absent), b"")
+        until_ns = self._now_ns() + _CALL_NS
+        while self._unchecked and self._now_ns() < until_ns:
+            owner, after = min(self._unchecked.items())
+            pages = [HintPage([], after)]
+            try:
+                while len(pages) <= _PAGES_IN_FLIGHT and (at := pages[-1].after) is not None:
+                    began_ns = self._now_ns()
+                    pages.append(self._hints.take(owner, at, _PAGE_HINTS, _PAGE_BYTES, only_sets=True))
+                    await self._pace.rest(self._now_ns() - began_ns)
+                await wait_all(self._discard_obsolete(page.hints, absent, ask) for page in pages)
+            finally:
+                self._hints.release([hint for page in pages for hint in page.hints])
+            if pages[-1].after is None:
+                self._unchecked.pop(owner, None)
+            else:
+                self._unchecked[owner] = pages[-1].after
+        return not self._unchecked
+
+    async def _discard_obsolete(self, page: list[Hint], absent: Collection[NodeId], ask: AskPrimary) -> None:
+        async def at_primary(node: NodeId, hints: list[Hint]) -> list[Hint]:
+            # The first question has no values, so those of live records are never sent.
+            for with_sets in (False, True):
+                items = [(hint.digest, hint.name, hint.set if with_sets else b"") for hint in hints]
+                answers = await ask(node, items) if items else b""
+                if len(answers) != len(items):
+                    raise ProtocolError(f"node {node} gives {len(answers)} answers for {len(items)} hints")
+                hints = list(compress(hints, answers))
+            return hints
+
+        by_primary: defaultdict[NodeId, list[Hint]] = defaultdict(list)
+        for hint in page:
+            for node in self._primaries_of(hint.digest, hint.name):
+                if node not in absent:
+                    by_primary[node].append(hint)
+        for obsolete in await wait_all(starmap(at_primary, by_primary.items())):
+            self._hints.delivered(obsolete)
+
+    def find_obsolete(self, hints: Sequence[Item], proven: int) -> bytes:
+        """Return 1 for each hint of which this primary would keep nothing after a proof, and otherwise 0."""
+        if not self._has_census:
+            raise Unavailable("a primary has no census")
+        return bytes(self._is_obsolete(hint, proven) for hint in hints)
+
+    def _is_obsolete(self, hint: Item, proven: int) -> bool:
+        digest, name, hinted = hint
+        (stored,) = self._store.sets([digest])
+        if stored is not None:
+            with suppress(CorruptRecord, LimitReached):
+                merged = versions.merge(stored, hinted)
+                if not merged or self.census.may_purge((digest, name, merged), proven):
+                    return True
+                left = self._without_forgotten(name, merged, False)
+                if not left or self.census.may_purge((digest, name, left), proven):
+                    return True
+        if stored is None or hinted:
+            # The hint stays for a value that this primary lacks, and may also hold a deleted one.
+            self.census.pin(digest)
+        return False

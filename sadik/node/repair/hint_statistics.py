@@ -1,0 +1,37 @@
+"""The counts of a hint store, for metrics and status pages."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerStatistics:
+    """The counts of one owner's hints, of which ``sets`` have a version set.
+
+    ``bytes`` is estimated from the number of hints. No hint is older than the Unix time ``oldest_ms``, once
+    ``expire`` has seen all hints of the last run.
+    """
+
+    hints: int
+    sets: int
+    bytes: int
+    oldest_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class HintStatistics:
+    """The counts of present hints, and totals since the start of the process.
+
+    ``stored = delivered + expired + dropped + present``. Hints of the last run count as stored. ``sets``
+    counts the present hints with a version set.
+    """
+
+    stored: int
+    delivered: int
+    expired: int
+    dropped: int
+    present: int
+    sets: int
+    bytes: int
+    bytes_max: int

@@ -1,0 +1,93 @@
+"""The table of operations that work while a node is down (docs/operations.md)."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.node.buckets.properties import BucketProperties
+from sadik.sim.cluster import entries_of
+from sadik.sim.testbed import measure, steady
+from tests.node.cluster import BUCKET, cluster, run
+
+KEYS = [b"key%d" % number for number in range(40)]
+PAIRS = [word for key in KEYS for word in (key, key)]
+KINDS = ["consistent", "together", "slots"]
+
+
+async def values_at(one, name):
+    client = one.connect(name)
+    return [(await client.call(b"GET", key)).split()[-1] for key in KEYS]
+
+
+@pytest.mark.parametrize("count", [3, 6])
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_empty_bucket_is_converted_and_later_removed_without_a_node(count, kind):
+    async def story():
+        async with cluster(count, engine="log") as one:
+            one.crash("n1")
+            await one.wait_until(one.is_agreed)
+            # These writes leave hints.
+            other = one.connect("n2")
+            await other.call(b"SELECT", b"1")
+            await other.call(b"MSET", *PAIRS)
+            changes, client = one.node("n2").bucket_changes, one.connect("n3")
+            await changes.set_properties(BUCKET, BucketProperties(**{kind: True}))
+            assert {await client.call(b"SET", key, key) for key in KEYS} == {b"+OK\r\n"}
+            assert all(life.node.exchange.is_complete for life in one.lives.values())
+            await one.restart("n1")
+            await one.pass_s(15)
+            one.crash("n3")
+            await one.pass_s(5)
+            assert await values_at(one, "n1") == KEYS
+            assert await changes.remove(BUCKET)
+            await one.restart("n3")
+            await one.pass_s(15)
+            assert {*await values_at(one, "n3")} == {b"$-1"}
+            assert one.node("n3").buckets.listed() == [b"1"]
+            assert not any(entry.name[1:2] == BUCKET for entry in entries_of(one.node("n3").engine))
+
+    run(story())
+
+
+@pytest.mark.parametrize("reason", ["keys", "w=1", "two nodes", "one link"])
+def test_a_conversion_is_refused_at_once_if_the_absent_node_may_matter(reason):
+    async def story():
+        async with cluster(5) as one:
+            node = one.node("n2")
+            if reason == "keys":
+                await one.connect("n2").call(b"MSET", *PAIRS)
+            elif reason == "w=1":
+                await node.bucket_changes.set_properties(BUCKET, BucketProperties(w=1))
+            elif reason == "two nodes":
+                await one.isolate("n5")
+            await one.isolate("n1", *["n2"] * (reason == "one link"))
+            began_ms, advice = (
+                node.clock.wall_ms(),
+                "link to node n1" if reason == "one link" else "remove n1",
+            )
+            with pytest.raises(Unavailable, match=f"{advice}.*nothing was done"):
+                await node.bucket_changes.set_properties(BUCKET, BucketProperties(together=True))
+            assert node.clock.wall_ms() - began_ms < 100
+            assert not any(life.node.buckets.paused for name, life in one.lives.items() if name != "n1")
+
+    run(story())
+
+
+@pytest.mark.parametrize("command", [(b"DBSIZE",), (b"KEYS", b"*"), (b"FLUSHDB",)])
+def test_commands_on_a_whole_bucket_outlast_a_frozen_node(command):
+    async def story(bed):
+        client = bed.client(node=0)
+        await client.ask(KEYS[0], b"MSET", *PAIRS)
+        bed.nodes[3].pause()
+        reply = await client.ask(KEYS[0], *command)
+        bed.nodes[3].resume()
+        await bed.settle()
+        return reply, await bed.client(node=3).ask(KEYS[0], b"EXISTS", *KEYS)
+
+    reply, left = measure(story, steady(nodes=7))
+    if command[0] == b"DBSIZE":
+        assert reply == pytest.approx(len(KEYS), rel=0.2)
+    elif command[0] == b"KEYS":
+        assert sorted(reply) == sorted(KEYS)
+    assert left == (0 if command[0] == b"FLUSHDB" else len(KEYS))

@@ -1,0 +1,60 @@
+"""Whole clusters with quick proofs."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from unittest.mock import patch
+
+from sadik.node.purging import leader
+from tests.backup.stories import merged_of, restoring_at
+from tests.node.cluster import cluster
+
+HOUR_MS = 3_600_000
+PEERS = {"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_ms": 800}
+
+
+@asynccontextmanager
+async def proving(count=3, *, exchange_interval_ms=400, hint_age_ms=HOUR_MS, **options):
+    """A cluster on logs, whose proofs take about a second."""
+    peers = PEERS | {"hint_age_ms": hint_age_ms}
+    with patch.object(leader, "PAUSE_S", 0.3):
+        async with cluster(
+            count, engine="log", exchange_interval_ms=exchange_interval_ms, peers=peers, **options
+        ) as one:
+            yield one
+
+
+def collect(one):
+    for life in one.lives.values():
+        for _ in range(2):
+            while life.node.collect():
+                pass
+
+
+async def forget(one, *, repairs=False):
+    """Wait for a proof of all that was written, and let all nodes collect."""
+    stamp = max(life.clock.wall_ms() + 1 for life in one.lives.values()) << 16
+    for _ in range(200):
+        if all(life.node.store.proven > stamp for life in one.lives.values()):
+            collect(one)
+            return
+        if repairs:
+            await one.repair()
+        await one.pass_s(0.5)
+    raise AssertionError(f"no proof: {one.node('n1').proof_leader.waits}")
+
+
+async def call(one, name, text):
+    return await one.connect(name).call(*text.encode().split())
+
+
+def holders(one, key):
+    return [name for name in one.lives if one.holds(name, key)]
+
+
+async def restore(one, disks, made_ms, cluster_id=None):
+    """Returns the number of records that were left out."""
+    restoring = restoring_at(one, "n2")
+    origin = one.node("n2").identity.cluster_id if cluster_id is None else cluster_id, made_ms
+    told = [await restoring.merge(packet, *origin) for _, packet in merged_of(disks).packets()]
+    return sum(document.get("outdated", 0) for document in told)
