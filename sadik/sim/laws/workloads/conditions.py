@@ -17,6 +17,8 @@ _RELEASE: Final = (
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0"
 )
 _SWAP: Final = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('set', KEYS[1], ARGV[2]) end"
+_BACKDATED_BEATS: Final = 1.25
+"""Even after a takeover, an update is ordered before the blind writes of this time that it has missed."""
 _FIELDS: Final = "abcdefgh"
 
 
@@ -149,12 +151,22 @@ class Settings(Workload):
         if any(call.done for call in calls):
             self._records[key] = calls
 
+    async def _is_late_sibling(self, key: str, write: Call, rival: Call) -> bool:
+        """Whether a write is still stored, and a sloppy quorum may have hidden it from a later update."""
+        plan = self.trial.plan
+        is_late = rival.end_ms - write.start_ms > _BACKDATED_BEATS * 1000 * plan.beat_s - plan.skew_ms
+        if not (is_late and self.trial.is_sloppy(self.bucket, write.start_ms, write.end_ms)):
+            return False
+        read = await self.auditor("SADIK.GET", key)
+        return read.done and "new" in [text for text, *_ in read.reply[1]]
+
     async def finish(self) -> None:
         reads = await self.auditor.pipeline([("GET", key) for key in self._races])
         for (key, (write, rival)), read in zip(list(self._races.items()), reads, strict=True):
             self.trial.verdict.counts["checked reads"] += read.done
             if read.done and read.reply != "new":
-                self.report(Law.KEPT, f"{write} is hidden by {rival}, as {read} shows")
+                law = Law.ORDER if await self._is_late_sibling(key, write, rival) else Law.KEPT
+                self.report(law, f"{write} is hidden by {rival}, as {read} shows")
                 del self._races[key]
         reads = await self.auditor.pipeline([("HVALS", key) for key in self._records])
         for (key, calls), read in zip(list(self._records.items()), reads, strict=True):
