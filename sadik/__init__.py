@@ -6,7 +6,7 @@ The parts that are libraries of their own: ``sadik.hashing`` (ring, Merkle tree,
 
 import os as _os
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 if _os.environ.get("SADIK_KERNELS", "native") != "native":
     from sadik.sources import prefer_sources
