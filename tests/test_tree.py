@@ -16,6 +16,8 @@ from fnmatch import fnmatch
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
+from typing import get_origin
 
 import pytest
 
@@ -633,11 +635,10 @@ def test_kernels_are_named_once():
 
 
 @pytest.mark.parametrize("name", sorted({*KERNELS, *kernels.NAMES}))
-def test_kernel_has_stub_twin_and_test(name):
-    """A kernel is four files; without its twin nobody can check it by eye."""
+def test_kernel_has_reference_and_test(name):
+    """A kernel is three files. Without its reference it has no contract."""
     needed = {
         "kernel": next(CSRC.rglob(f"{name}.pyx")),
-        "stub": PACKAGE / f"kernels/native/{name}.pyi",
         "reference twin": PACKAGE / f"kernels/reference/{name}.py",
         "test": ROOT / f"tests/kernels/test_{name}.py",
     }
@@ -647,75 +648,128 @@ def test_kernel_has_stub_twin_and_test(name):
     assert "sadik.kernels.reference" in text, "the test does not import the reference twin"
 
 
-def parameters_of(function: ast.FunctionDef) -> list[str]:
-    arguments = function.args
-    star = [arguments.vararg] if arguments.vararg else []
-    return [item.arg for item in (*arguments.posonlyargs, *arguments.args, *star, *arguments.kwonlyargs)]
-
-
-def stub_members(body: list[ast.stmt]) -> Iterator[tuple[str, list[str] | None]]:
-    """(name, parameters or None) of what a stub promises. Aliases of types are no promise."""
+def defined_names(body: list[ast.stmt]) -> Iterator[str]:
+    """The names that the body of a module or class defines. Imports do not count."""
     for item in body:
-        if isinstance(item, ast.FunctionDef):
-            is_property = any(dotted(decorator) == "property" for decorator in item.decorator_list)
-            if not item.name.startswith("_"):
-                yield item.name, None if is_property else parameters_of(item)
-        elif isinstance(item, ast.AnnAssign) and isinstance(item.target, ast.Name):
-            if not item.target.id.startswith("_"):
-                yield item.target.id, None
-        elif isinstance(item, ast.ClassDef) and not item.name.startswith("_"):
-            yield item.name, None
+        if isinstance(item, ast.FunctionDef | ast.ClassDef):
+            yield item.name
+        elif isinstance(item, ast.Assign | ast.AnnAssign):
+            for target in item.targets if isinstance(item, ast.Assign) else [item.target]:
+                yield from (
+                    part.id for part in getattr(target, "elts", [target]) if isinstance(part, ast.Name)
+                )
 
 
-def stub_of(name: str) -> ast.Module:
-    return tree_of(PACKAGE / f"kernels/native/{name}.pyi")
+@cache
+def interface_of(kernel: str) -> list[str]:
+    """The reference's ``__all__``, or else the public names that it defines."""
+    reference = importlib.import_module(f"sadik.kernels.reference.{kernel}")
+    names = defined_names(tree_of(PACKAGE / f"kernels/reference/{kernel}.py").body)
+    return getattr(reference, "__all__", [name for name in names if not name.startswith("_")])
 
 
-@pytest.mark.parametrize("twin", ["native", "reference"])
+def members_of(definition: ast.ClassDef) -> list[str]:
+    """The public and special members of a class, including the attributes that its methods set."""
+    names = set(defined_names(definition.body))
+    for item in ast.walk(definition):
+        if (
+            isinstance(item, ast.Attribute)
+            and isinstance(item.ctx, ast.Store)
+            and dotted(item.value) == "self"
+        ):
+            names.add(item.attr)
+    return sorted(name for name in names if not name.startswith("_") or name.endswith("__"))
+
+
+def differences(reference: object, native: object, names: list[str]) -> Iterator[str]:
+    """Compare the named members of two modules or classes: presence, parameter names, integer values."""
+    for name in names:
+        promised, found = getattr(reference, name, None), getattr(native, name, None)
+        if get_origin(promised):
+            continue  # Only annotations use a type alias.
+        if not hasattr(native, name):
+            yield f"{name} is missing"
+        elif isinstance(promised, int) and found != promised:
+            yield f"{name} is {found}, not {promised}"
+        elif inspect.isfunction(promised) and not name.startswith("__"):
+            wanted, taken = (list(inspect.signature(one).parameters) for one in (promised, found))
+            if taken != wanted:
+                yield f"{name} takes {taken}, not {wanted}"
+
+
 @pytest.mark.parametrize("name", sorted(kernels.NAMES))
-def test_twin_offers_what_its_stub_promises(name, twin):
-    """The stub is the contract of both twins: every public name, with the same parameters in order."""
-    module = importlib.import_module(f"sadik.kernels.{twin}.{name}")
-    stub = stub_of(name)
-    promises = list(stub_members(stub.body))
-    assert promises, "the stub promises nothing"
-    findings = []
-    for member, parameters in promises:
-        found = getattr(module, member, None)
-        if found is None:
-            findings.append(f"{twin} {name} has no {member}")
-        elif parameters is not None and list(inspect.signature(found).parameters) != parameters:
-            findings.append(
-                f"{twin} {name}.{member} takes {list(inspect.signature(found).parameters)}, not {parameters}"
-            )
-    for item in stub.body:
-        if isinstance(item, ast.ClassDef) and hasattr(module, item.name):
-            # An attribute may exist on instances only; those the tests of the kernel read.
-            for method, parameters in stub_members(item.body):
-                if parameters is None:
-                    continue
-                found = getattr(getattr(module, item.name), method, None)
-                if found is None:
-                    findings.append(f"{twin} {name}.{item.name} has no {method}")
-                elif len(inspect.signature(found).parameters) != len(parameters):
-                    findings.append(f"{twin} {name}.{item.name}.{method} does not take {parameters}")
-    report(findings)
-
-
-@pytest.mark.parametrize("name", sorted(kernels.NAMES))
-def test_twins_name_the_same_numbers(name):
-    """Callers compare with these; a twin that numbers them otherwise would be another contract."""
-    native, reference = (
-        importlib.import_module(f"sadik.kernels.{twin}.{name}") for twin in ("native", "reference")
+def test_native_kernel_has_the_interface_of_its_reference(name):
+    """mypy checks callers against the reference, so the native kernel must have all that it offers."""
+    reference, native = (
+        importlib.import_module(f"sadik.kernels.{twin}.{name}") for twin in ("reference", "native")
     )
-    names = [
-        item.target.id
-        for item in stub_of(name).body
-        if isinstance(item, ast.AnnAssign)
-        and isinstance(item.target, ast.Name)
-        and ast.unparse(item.annotation) == "Final[int]"
+    assert interface_of(name)
+    findings = list(differences(reference, native, interface_of(name)))
+    for item in tree_of(PACKAGE / f"kernels/reference/{name}.py").body:
+        if isinstance(item, ast.ClassDef) and item.name in interface_of(name) and hasattr(native, item.name):
+            classes = getattr(reference, item.name), getattr(native, item.name)
+            findings += [f"{item.name}.{text}" for text in differences(*classes, members_of(item))]
+    report([f"native {name}: {text}" for text in findings])
+
+
+def test_interface_rule_itself():
+    reference = SimpleNamespace(SAME=1, OTHER=2, lost=lambda: 0, renamed=lambda key: 0, Alias=list[int])
+    native = SimpleNamespace(SAME=1, OTHER=3, renamed=lambda name: 0)
+    assert list(differences(reference, native, list(vars(reference)))) == [
+        "OTHER is 3, not 2",
+        "lost is missing",
+        "renamed takes ['name'], not ['key']",
     ]
-    assert [(one, getattr(native, one)) for one in names] == [(one, getattr(reference, one)) for one in names]
+    (definition,) = ast.parse("class A:\n a: int\n def __len__(self): self.b, self._c = d.e = self.f").body
+    assert members_of(definition) == ["__len__", "a", "b"]
+
+
+def uses_beyond_interfaces(tree: ast.Module) -> Iterator[tuple[int, str]]:
+    """(line, name) of each use of a kernel's name that is not in its interface."""
+    imported = {
+        alias.asname or alias.name: f"{item.module}.{alias.name}"
+        for item in ast.walk(tree)
+        if isinstance(item, ast.ImportFrom)
+        for alias in item.names
+    }
+    for item in ast.walk(tree):
+        if isinstance(item, ast.Attribute):
+            first, dot, rest = dotted(item.value).partition(".")
+            package, _, kernel = (imported.get(first, first) + dot + rest).rpartition(".")
+            if package == "sadik.kernels" and kernel in KERNELS and item.attr in helpers_of(kernel):
+                yield item.lineno, f"{kernel}.{item.attr}"
+
+
+@cache
+def helpers_of(kernel: str) -> set[str]:
+    names = defined_names(tree_of(PACKAGE / f"kernels/reference/{kernel}.py").body)
+    return set(names) - set(interface_of(kernel))
+
+
+def test_source_uses_only_the_interfaces_of_kernels():
+    """mypy accepts a reference's helpers despite ``__all__``, but the native kernel lacks them."""
+    report(
+        [
+            f"{path.relative_to(ROOT)}:{line}: only the reference kernel has {name}"
+            for path in SOURCES
+            for line, name in uses_beyond_interfaces(tree_of(path))
+        ]
+    )
+
+
+@pytest.mark.parametrize(
+    ("source", "is_found"),
+    [
+        ("from sadik.kernels import versions; versions.mix(1)", True),
+        ("from sadik.kernels import batch as columns; columns._MARKS", True),
+        ("from sadik import kernels; kernels.versions.mix(1)", True),
+        ("import sadik.kernels; sadik.kernels.versions.mix(1)", True),
+        ("from sadik.kernels import versions; versions.merge(a, b)", False),
+        ("from sadik.causality import versions; versions.mix(1)", False),
+    ],
+)
+def test_rule_on_helpers_of_kernels_itself(source, is_found):
+    assert any(uses_beyond_interfaces(ast.parse(source))) is is_found
 
 
 def test_kernels_know_errors_and_each_other_s_classes_only():

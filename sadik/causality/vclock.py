@@ -11,6 +11,8 @@
 The class is the kernel's own, so that a merge costs no more than it must. Nodes merge and compare their
 clocks with the same native code. A clock alone cannot keep apart two clients that write through one node, so
 a node stores it in a ``VersionSet``.
+
+``help("sadik.kernels.reference.vclock")`` describes each method.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ Actor: TypeAlias = int | str
 Order: TypeAlias = Literal["before", "after", "equal", "concurrent"]
 
 if TYPE_CHECKING:
-    from sadik.kernels.native.vclock import VectorClock
+    from sadik.kernels.reference.vclock import VectorClock
 else:
     VectorClock = vclock.VectorClock
 

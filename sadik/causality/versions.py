@@ -24,7 +24,7 @@ from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.kernels import versions
 
 if TYPE_CHECKING:
-    from sadik.kernels.native.versions import Value
+    from sadik.kernels.reference.versions import Value
 else:
     Value = versions.Value
 

@@ -1,7 +1,11 @@
 """Loads each kernel in its native or its reference form.
 
 Both forms have the same interface. The native kernel is built from ``csrc/``, and the reference kernel is
-plain Python. The stubs in ``native/*.pyi`` document both.
+plain Python. The reference is the contract of both: it has the documentation and the types. Costs and memory
+sizes in its docstrings are those of the native kernel.
+
+The interface is the reference's ``__all__``, or else its public names. Reference kernels may use each other's
+remaining names and private members, as native kernels share C declarations. No other code may.
 
 ``SADIK_KERNELS=reference`` runs everything in plain Python. ``SADIK_KERNELS=mixed`` takes the native kernels,
 and the sources of the compiled modules (``sadik.sources``). A missing native kernel is an error, because a
@@ -38,7 +42,7 @@ if _ASKED not in ("native", "mixed", "reference"):
 CHOICE = "reference" if _ASKED == "reference" else "native"
 
 if TYPE_CHECKING:
-    from sadik.kernels.native import (
+    from sadik.kernels.reference import (
         batch,
         collection_index,
         deadlines,

@@ -325,7 +325,7 @@ def test_limits_out_of_range_are_refused(
         twin.Reader(*arguments)
 
 
-def test_frames_are_named_tuples(twin: ModuleType) -> None:
+def test_frames_unpack_and_compare_like_tuples(twin: ModuleType) -> None:
     """Handlers take them apart or read fields, as is clearer."""
     (frame,) = twin.Reader(MAX).feed(twin.encode(16, 7, (b"abc",)))
     assert isinstance(frame, twin.Frame)
@@ -376,7 +376,8 @@ def test_twins_share_out_the_input_of_a_link_alike(
         seen.append(
             (taken, one.own, one.errors, one.wakes, one.stream.delivered, one.stream.traffic.frames_in)
         )
-    assert seen[0] == seen[1]
+    # The two kernels have different Frame classes, which never compare equal.
+    assert repr(seen[0]) == repr(seen[1])
 
 
 def test_inbox_hands_out_batches_by_kind_and_the_rest_with_lanes(twin: ModuleType) -> None:

@@ -1,4 +1,10 @@
-"""The reference kernel ``batch``; its contract is ``native/batch.pyi``."""
+"""The batch: operations in columns, from a client's socket, or another node's, to the disk and back.
+
+Kernels that work on a batch take it whole. Its columns are bytearrays of one item an operation, in native
+byte order, so engines take them as buffers; nobody may change their length.
+
+A batch is filled (``append``, the parser, or a packet), then *linked* once, and then worked on.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +16,43 @@ from typing import Any, Final
 from sadik.errors import SadikError
 from sadik.kernels.buffers import Buffer
 
-GET, SET, MERGE = range(3)
-LOOK, DELETE = 4, 5
-ADD, KEY, MAKE = 9, 12, 13
-CLAIM, APPEND, SCORE = 17, 21, 25
+__all__ = [
+    "ADD", "AGAIN", "APPEND", "ASKING", "CLAIM", "CLOCK", "DELETE", "END", "FAILED", "GET", "HERE",
+    "HERE_BLIND", "KEY", "LIMIT", "LOOK", "MAKE", "MERGE", "NOTHING", "OK", "OTHER", "SCORE", "SET",
+    "STAND_IN", "UPDATES", "WRITES", "Batch",
+]  # fmt: skip
+
+
+# Kinds.
+GET: Final = 0
+SET: Final = 1
+"""Replace the value."""
+MERGE: Final = 2
+"""Merge a version set from elsewhere: the payload."""
+LOOK: Final = 4
+"""Read a value's expiry (Unix milliseconds, or -1) and its length, as two int64, but not its bytes."""
+DELETE: Final = 5
+"""Write a tombstone. Without a live value in this replica, nothing is written and the status is NOTHING."""
+ADD: Final = 9
+"""Add to a counter: the payload is the number, int64 in the machine's order."""
+KEY: Final = 12
+"""Read a key's own record, which tells the following operations which elements are hidden.
+
+The status is OK for a collection, and NOTHING for a key without a value.
+"""
+MAKE: Final = 13
+"""Create a collection if the preceding KEY found no value; otherwise the status is NOTHING.
+
+The payload is one byte, the kind of the collection (``typed``).
+"""
+CLAIM: Final = 17
+"""A SET of a key without a value. NOTHING where the key has one, and nothing is written."""
+APPEND: Final = 21
+"""Add the payload to the end of a key's value. The answer is the new length, in decimal digits."""
+SCORE: Final = 25
+"""Add to the score of a member of a sorted set. The payload is a decimal number of up to 15 digits, and the
+answer is the text of the new score.
+"""
 OF_CLIENTS = (GET, SET, LOOK, DELETE, ADD, KEY, MAKE, CLAIM, APPEND, SCORE)
 WITH_TEXT = (SET, CLAIM, APPEND, SCORE)
 """The kinds whose payloads may have any length."""
@@ -21,9 +60,39 @@ WITH_TTL = (SET, MAKE, ADD, CLAIM, APPEND)
 """The kinds that may create a key, which then gets a time to live."""
 PAYLOADS = {ADD: 8, MAKE: 1}
 """Bytes of the payload of operations without a text, where they have one."""
-WRITES, UPDATES = 3, 16
-OK, NOTHING, AGAIN, LIMIT, CLOCK, FAILED = range(6)
-HERE, OTHER, END, STAND_IN, HERE_BLIND, ASKING = range(6)
+WRITES: Final = 3
+"""A mask: ``kind & WRITES`` is not zero exactly for the kinds that write."""
+UPDATES: Final = 16
+"""The bit of CLAIM, APPEND and SCORE. An update is a function of the old value, so its coordinator asks the
+other replicas before it runs.
+"""
+
+# Statuses.
+OK: Final = 0
+NOTHING: Final = 1
+"""No live value was found."""
+AGAIN: Final = 2
+"""The operation must run again by itself, for example because its record is unreadable or too large."""
+LIMIT: Final = 3
+"""The version set has too many actors. The operation must run again by itself."""
+CLOCK: Final = 4
+"""The write needs a stamp too far ahead of the clock. The operation must run again by itself."""
+FAILED: Final = 5
+"""The operation has failed, and ``Batch.errors`` has the reason."""
+
+# Places: who coordinates an operation.
+HERE: Final = 0
+"""This node coordinates, and holds a replica. Operations have this place until they are routed."""
+OTHER: Final = 1
+"""Another node coordinates."""
+END: Final = 2
+"""No node coordinates, because the operation's status is final."""
+STAND_IN: Final = 3
+"""This node coordinates as a fallback for all primaries."""
+HERE_BLIND: Final = 4
+"""This node coordinates, but its own copy is missing or unreadable, and does not count."""
+ASKING: Final = 5
+"""This node coordinates, after it has read the key from the other replicas."""
 
 _COUNT_LIMIT: Final = 2**31 - 1
 _MARKS: Final = 4096
@@ -76,6 +145,34 @@ def is_element(name: bytes) -> bool:
 
 
 class Batch:
+    """Operations and their results, in columns.
+
+    Args:
+        operations_max, bytes_max: Limits; room is taken as it is needed.
+    Attributes:
+        count, writes: The number of all operations, and of those that write.
+        used, longest: The bytes of all names and payloads, and of the longest payload.
+        data: Names and payloads, as slices of int64 starts and lengths.
+        kinds: uint8. digests: 16 bytes each.
+        ttl_ms: int64: relative time to live of a SET, or of a key that another write begins; -1 for none.
+        commands: int32: the index of its command in ``resp.FAST_PATH``. A command's first operation
+            adds 256 times the number of the command's operations.
+        previous: int32: the latest write before it on the same address, -1 for none.
+        latest: int32: the last write of the batch on the same address, itself perhaps, -1 for none.
+        places, status: uint8.
+        spaces: uint32. floors: uint64. newest_only: uint8. Of the buckets, by ``set_bucket``.
+        flags: uint8: the engine's, for the sets.
+        sets, set_offsets: Version sets that writes have made; int64, count + 1.
+        before, after: uint64: fingerprints of the version set before and after an operation.
+        due: int64: Unix milliseconds at which a value expires in the set that a write has left, where none in
+            the set before it expires until then; else -1. It is the present time if ``replica.merge`` or
+            ``replica.describe`` finds that a key hides further elements, or holds a hidden total. It is 0 if
+            they find that a collection is back whose elements a tombstone had hidden.
+        values, value_starts, value_lengths: The results of reads; starts and lengths are int64.
+        spans: (first, stop, bucket) for each stretch of operations in one bucket.
+        errors: The error of each operation with the status FAILED.
+    """
+
     def __init__(self, operations_max: int = _COUNT_LIMIT, bytes_max: int = _COUNT_LIMIT) -> None:
         if not 1 <= operations_max <= _COUNT_LIMIT:
             raise ValueError(f"operations_max must be 1 to {_COUNT_LIMIT}, not {operations_max}")
@@ -84,7 +181,7 @@ class Batch:
         self.operations_max = operations_max
         self.bytes_max = bytes_max
         self.count = self.used = self.writes = self.longest = 0
-        self.linked = False
+        self._linked = False
         self.data: bytes | bytearray = bytearray()
         # One item an operation; those of the second group are there once the batch is linked.
         self.kinds, self.digests, self.ttl_ms, self.commands = (bytearray() for _ in range(4))
@@ -99,11 +196,17 @@ class Batch:
         self.errors: dict[int, SadikError] = {}
 
     def append(self, kind: int, name: Buffer, payload: Buffer = b"", ttl_ms: int = -1) -> bool:
+        """Add an operation; False, and nothing added, when it would exceed a limit.
+
+        Raises:
+            ValueError: A MERGE, a payload that does not fit the kind, a ``ttl_ms`` that is neither -1 nor a
+                positive one of a SET or CLAIM, or a batch that is linked.
+        """
         if kind not in OF_CLIENTS:
             raise ValueError(f"clients have no operation of kind {kind}")
         if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET, CLAIM)):
             raise ValueError(f"ttl_ms must be -1, or positive for a SET or CLAIM, not {ttl_ms}")
-        if self.linked:
+        if self._linked:
             raise ValueError("the batch is linked: nothing can join it")
         name, payload = bytes(memoryview(name)), bytes(memoryview(payload))
         if kind not in WITH_TEXT and len(payload) != PAYLOADS.get(kind, 0):
@@ -114,10 +217,10 @@ class Batch:
         start = len(self.data)
         self.data += name + payload
         payload_start = start + len(name) if kind & WRITES else 0
-        self.record(kind, bytes(16), (start, len(name)), (payload_start, len(payload)), ttl_ms, 256 | kind)
+        self._record(kind, bytes(16), (start, len(name)), (payload_start, len(payload)), ttl_ms, 256 | kind)
         return True
 
-    def record(
+    def _record(
         self,
         kind: int,
         digest: bytes,
@@ -142,6 +245,10 @@ class Batch:
 
     @staticmethod
     def of_sets(items: Iterable[tuple[bytes, bytes, bytes]], merging: bool = False) -> Batch:
+        """Build a linked batch from (digest, name, version set) items.
+
+        The version sets become the ``sets`` of finished writes, or with ``merging`` the payloads of MERGEs.
+        """
         batch = Batch()
         data, sets = bytearray(), []
         for digest, name, one in items:
@@ -150,16 +257,16 @@ class Batch:
                 raise ValueError("a digest has 16 bytes")
             payload = one if merging else b""
             place = len(data), len(name)
-            batch.record(MERGE if merging else SET, digest, place, (sum(place), len(payload)), -1)
+            batch._record(MERGE if merging else SET, digest, place, (sum(place), len(payload)), -1)
             data += name + payload
         batch.data = data
         batch.link()
         if not merging:
-            batch.keep_sets(sets)
+            batch._keep_sets(sets)
         return batch
 
     def digest(self, index: int) -> bytes:
-        self.check_index(index)
+        self._check_index(index)
         return bytes(self.digests[16 * index : 16 * index + 16])
 
     def name(self, index: int) -> bytes:
@@ -169,22 +276,29 @@ class Batch:
         return self._slice(self.payload_starts, self.payload_lengths, index)
 
     def _slice(self, starts: bytearray, lengths: bytearray, index: int) -> bytes:
-        self.check_index(index)
+        self._check_index(index)
         start, length = item(starts, "q", index), item(lengths, "q", index)
         if start < 0 or length < 0 or start + length > len(self.data):
             raise ValueError("a slice lies outside of data")
         return bytes(self.data[start : start + length])
 
     def set(self, index: int) -> bytes:
-        self.check()
-        self.check_index(index)
+        """The set that an operation has made, ``b""`` for none."""
+        self._check()
+        self._check_index(index)
         first, stop = item(self.set_offsets, "q", index), item(self.set_offsets, "q", index + 1)
         return bytes(self.sets[first:stop])
 
     def link(self) -> None:
-        if self.linked:
+        """Find the order of operations on one address, and make room for results.
+
+        Call this once, after all digests are set. Nothing can be added afterwards.
+
+        Cost: some 10 ns an operation.
+        """
+        if self._linked:
             raise ValueError("the batch is linked already")
-        self.linked = True
+        self._linked = True
         count = self.count
         writes: dict[bytes, int] = {}
         previous = []
@@ -202,21 +316,26 @@ class Batch:
         self.before, self.after = bytearray(8 * count), bytearray(8 * count)
         self.due = column_of("q", [-1] * count)
 
-    def check(self) -> None:
+    def _check(self) -> None:
         """Raise unless a kernel can work on the batch."""
-        if not self.linked:
+        if not self._linked:
             raise ValueError("the batch is not linked yet")
 
-    def check_index(self, index: int) -> None:
+    def _check_index(self, index: int) -> None:
         if not 0 <= index < self.count:
             raise IndexError(f"there is no operation {index}")
 
-    def check_stretch(self, first: int, stop: int) -> None:
+    def _check_stretch(self, first: int, stop: int) -> None:
         if not 0 <= first <= stop <= self.count:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
 
     def buckets(self) -> list[tuple[bytes, int, int, bool]]:
-        self.check()
+        """(bucket, first, stop, whether it is written to) of each stretch of operations in one bucket.
+
+        Raises:
+            ValueError: A name is not that of an address.
+        """
+        self._check()
         names = [self.name(i) for i in range(self.count)]
         found = []
         for bucket, group in groupby(range(self.count), lambda i: names[i][1 : 1 + bucket_length(names[i])]):
@@ -228,8 +347,14 @@ class Batch:
     def set_bucket(
         self, first: int, stop: int, space: int, floor: int, newest_only: bool = False, ttl_ms: int = -1
     ) -> None:
-        self.check()
-        self.check_stretch(first, stop)
+        """Set the bucket's columns for the operations ``first`` <= i < ``stop``.
+
+        Args:
+            space: The space of the bucket's keys. Elements are in this space with bit 31 set.
+            ttl_ms: The time to live for SETs of keys that have none of their own.
+        """
+        self._check()
+        self._check_stretch(first, stop)
         if not 0 <= space < 2**32 or not 0 <= floor < 2**64:
             raise OverflowError("space must be a uint32 and floor a uint64")
         times = numbers(self.ttl_ms, "q")
@@ -242,13 +367,22 @@ class Batch:
                 put(self.ttl_ms, "q", i, ttl_ms)
 
     def has_place(self, place: int) -> bool:
+        """Whether some operation has this value in the column ``places``."""
         return place in self.places[: self.count]
 
     def has_due(self, first_ms: int, last_ms: int) -> bool:
+        """Whether the column ``due`` has a time in this range, which includes both ends."""
         return any(first_ms <= due_ms <= last_ms for due_ms in memoryview(self.due).cast("q")[: self.count])
 
     def pick(self, index: Buffer, reading: bool = False) -> Batch:
-        self.check()
+        """Copy the operations at ``index`` (int32 each) to a new, unlinked batch.
+
+        Names and payloads are shared, so nothing can be added.
+
+        Args:
+            reading: Each operation becomes a GET of its address.
+        """
+        self._check()
         names = list(zip(numbers(self.name_starts, "q"), numbers(self.name_lengths, "q"), strict=True))
         payloads = list(
             zip(numbers(self.payload_starts, "q"), numbers(self.payload_lengths, "q"), strict=True)
@@ -256,22 +390,23 @@ class Batch:
         times = numbers(self.ttl_ms, "q")
         picked = Batch()
         for i in numbers(index, "i"):
-            self.check_index(i)
+            self._check_index(i)
             if reading:
-                picked.record(GET, self.digest(i), names[i], (0, 0), -1)
+                picked._record(GET, self.digest(i), names[i], (0, 0), -1)
             else:
-                picked.record(self.kinds[i], self.digest(i), names[i], payloads[i], times[i])
-        return picked.on_data(self.data)
+                picked._record(self.kinds[i], self.digest(i), names[i], payloads[i], times[i])
+        return picked._on_data(self.data)
 
-    def on_data(self, data: bytes | bytearray) -> Batch:
+    def _on_data(self, data: bytes | bytearray) -> Batch:
         """Make the batch use shared data, and return it. Nothing can be added afterwards."""
         self.data = data
         self.operations_max = self.count
         return self
 
     def answer(self, index: int, status: int, payload: Buffer = b"") -> None:
-        self.check()
-        self.check_index(index)
+        """Give an operation another status and value."""
+        self._check()
+        self._check_index(index)
         if not OK <= status <= FAILED:
             raise ValueError(f"there is no status {status}")
         value = bytes(memoryview(payload))
@@ -280,7 +415,7 @@ class Batch:
         self.values += value
         self.status[index] = status
 
-    def keep_sets(self, sets: Sequence[bytes]) -> None:
+    def _keep_sets(self, sets: Sequence[bytes]) -> None:
         """Store the version sets that the first operations have made. The other operations get none."""
         offsets = [0]
         for i in range(self.count):
@@ -289,8 +424,10 @@ class Batch:
         self.set_offsets[:] = column_of("q", offsets)
 
     def drop_sets(self) -> None:
-        self.check()
-        self.keep_sets([])
+        """Forget the sets that were made: they are not stored."""
+        self._check()
+        self._keep_sets([])
 
     def drop_values(self) -> None:
+        """Free the results of the reads."""
         self.values = bytearray()

@@ -1,4 +1,7 @@
-"""The reference kernel ``mapping``. It calls mmap by ctypes, because Python's stops at the file's end."""
+"""Read-only memory maps that may reach beyond the end of their file (Python's own ``mmap`` refuses that).
+
+The reference calls the C library through ctypes.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,16 @@ _FAILED = ctypes.c_void_p(-1).value
 
 
 def map_file(fd: int, length: int) -> Buffer:
+    """Map ``length`` > 0 bytes of an open file, shared and read-only, from its start.
+
+    The view shows what is written to the file later. Touching bytes beyond the current size is a fault
+    (SIGBUS): the caller keeps below it. The mapping lives until the returned object is gone, whatever happens
+    to ``fd``.
+
+    Raises:
+        OSError: The system refused.
+        ValueError: ``length`` < 1.
+    """
     if length < 1:
         raise ValueError(f"cannot map {length} bytes")
     address = _libc.mmap(None, length, _PROT_READ, _MAP_SHARED, fd, 0)
@@ -39,4 +52,5 @@ def map_file(fd: int, length: int) -> Buffer:
 
 
 def write_at(fd: int, data: Buffer, offset: int) -> int:
+    """``os.pwrite``, which a compiled module calls without the interpreter."""
     return os.pwrite(fd, data, offset)

@@ -1,4 +1,57 @@
-"""The reference kernel ``packets``; its contract is ``native/packets.pyi``."""
+"""The payloads of the data path's messages: operations, version sets, reads, and their replies.
+
+Little-endian throughout. A *name* is that of an address (``digest``); digests are 16 bytes each.
+
+Sets (SETS, REPAIRS, HINTED)::
+
+    0   count             u32, at least 1
+    4   reason            u8: why they are sent, for metrics
+    5   owner length      u8
+    6   zero              u16
+    8   owner             of HINTED: the node they are kept for
+    ..  digests
+    ..  name lengths      u32 each
+    ..  set lengths       u32 each
+    ..  names, then sets
+
+Operations (FORWARD)::
+
+    0   count             u32, at least 1
+    4   timeout_ms        u32: what is left of the request's time
+    8   layout            u64: mark of the layout that the sender chose the receiver by
+    16  kinds             u8 each: GET 0, SET 1, LOOK 4, DELETE 5 (``batch``)
+    ..  digests
+    ..  ttl_ms            i64 each, -1 for none
+    ..  name lengths      u32 each
+    ..  payload lengths   u32 each
+    ..  names, then payloads
+
+Answers (FORWARD's reply)::
+
+    0   count             u32
+    4   failure bytes     u32
+    8   value bytes       u64
+    16  statuses          u8 each (``batch``)
+    ..  value lengths     u32 each
+    ..  failures          why operations with status FAILED have failed
+    ..  values
+
+Reads (READS)::
+
+    0   count             u32, at least 1
+    4   zero              u32
+    8   digests
+    ..  fingerprints      u64 each, 0 for nothing
+
+Differences (READS' reply): empty where all are the same, else::
+
+    0   statuses          u8 each (``replica``: SAME, DIFFERENT, UNREADABLE)
+    ..  set lengths       u32 each
+    ..  sets
+
+Decoding checks a packet whole, bounded by the bytes that came, and raises ``ProtocolError``. Digests are
+taken as they are: who sends them has the cluster's secret, and the frame has a checksum.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +82,7 @@ from sadik.kernels.reference.batch import (
 from sadik.kernels.reference.replica import UNREADABLE, Compared
 
 COUNT_MAX: Final = 1 << 24
+"""2**24 operations in a packet, far above any batch."""
 _TTL_MS_MAX: Final = 1 << 48
 _SETS_HEADER: Final = struct.Struct("<IBBH")
 _OPERATIONS_HEADER: Final = struct.Struct("<IIQ")
@@ -38,13 +92,14 @@ _READS_HEADER: Final = struct.Struct("<II")
 
 Columns = bytes | bytearray
 Scan = tuple[int, Columns, Columns, Columns, bytes, bytes, bytes, int]
+"""A packed scan: count, digests, name lengths, set lengths (uint32 each), names, sets, and unused fields."""
 
 
 # Encoding.
 
 
 def _chosen(batch: Batch, index: Buffer) -> list[int]:
-    batch.check()
+    batch._check()
     chosen = numbers(index, "i")
     if not 1 <= len(chosen) <= COUNT_MAX:
         raise ValueError(f"a packet has 1 to {COUNT_MAX} operations")
@@ -58,6 +113,13 @@ def _lengths(parts: Sequence[bytes]) -> bytes:
 
 
 def encode_sets(batch: Batch, index: Buffer, reason: int, owner: bytes = b"") -> bytes:
+    """Encode the version sets that some operations of a batch have written.
+
+    Args:
+        index: At least one operation number. Each ``index`` in this module is an array of int32.
+    Raises:
+        ValueError: An operation does not exist, or has no version set.
+    """
     chosen = _chosen(batch, index)
     if not 0 <= reason <= 255 or len(owner) > 255:
         raise ValueError("reason must be a byte, and owner at most 255 bytes")
@@ -70,6 +132,7 @@ def encode_sets(batch: Batch, index: Buffer, reason: int, owner: bytes = b"") ->
 
 
 def pass_sets(batch: Batch, index: Buffer, reason: int) -> bytes:
+    """Encode the payloads of some MERGE operations for another node. Raises as ``encode_sets``."""
     chosen = _chosen(batch, index)
     if not 0 <= reason <= 255:
         raise ValueError("reason must be a byte")
@@ -80,6 +143,7 @@ def pass_sets(batch: Batch, index: Buffer, reason: int) -> bytes:
 
 
 def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
+    """The packet of version sets that an engine has packed (``scan_packed``); ``b""`` for none."""
     for count, digests, name_lengths, set_lengths, *_ in scans:
         if (len(digests), len(name_lengths), len(set_lengths)) != (16 * count, 4 * count, 4 * count):
             raise ValueError("digests and lengths are not those of so many sets")
@@ -92,6 +156,7 @@ def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
 
 
 def encode_operations(batch: Batch, index: Buffer, timeout_ms: int, layout: int) -> bytes:
+    """Encode some operations of a batch for another coordinator."""
     if not 0 <= timeout_ms < 1 << 32 or not 0 <= layout < 1 << 64:
         raise OverflowError("timeout_ms must be a uint32, and layout a uint64")
     chosen = _chosen(batch, index)
@@ -112,6 +177,7 @@ def encode_operations(batch: Batch, index: Buffer, timeout_ms: int, layout: int)
 
 
 def encode_reads(batch: Batch, index: Buffer) -> bytes:
+    """Reads of a batch, each with the fingerprint of the set that its address had before the batch."""
     chosen = _chosen(batch, index)
     prints = numbers(batch.before, "Q")
     for i, previous in enumerate(numbers(batch.previous, "i")):
@@ -127,8 +193,9 @@ def encode_reads(batch: Batch, index: Buffer) -> bytes:
 
 
 def encode_answers(batch: Batch, first: int, stop: int, failures: bytes = b"") -> bytes:
-    batch.check()
-    batch.check_stretch(first, stop)
+    """Statuses of operations ``first`` <= i < ``stop``, and values of those that are done."""
+    batch._check()
+    batch._check_stretch(first, stop)
     starts, lengths = numbers(batch.value_starts, "q"), numbers(batch.value_lengths, "q")
     for i in range(first, stop):
         if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(batch.values):
@@ -142,6 +209,7 @@ def encode_answers(batch: Batch, first: int, stop: int, failures: bytes = b"") -
 
 
 def encode_differences(compared: Compared, first: int, stop: int) -> bytes:
+    """The answer to reads ``first`` <= i < ``stop``; ``b""`` where all are the same."""
     status, sets, set_offsets = compared
     offsets = numbers(set_offsets, "q")
     if not 0 <= first <= stop <= min(len(status), len(offsets) - 1):
@@ -233,14 +301,20 @@ def _batch_of(packets: list[bytes], parts: list[list[_Operation]]) -> tuple[Batc
     batch, stops, offset = Batch(), [], 0
     for packet, operations in zip(packets, parts, strict=True):
         for kind, digest, (name, name_bytes), (payload, payload_bytes), ttl_ms in operations:
-            batch.record(kind, digest, (offset + name, name_bytes), (offset + payload, payload_bytes), ttl_ms)
+            batch._record(
+                kind, digest, (offset + name, name_bytes), (offset + payload, payload_bytes), ttl_ms
+            )
         stops.append(batch.count)
         offset += len(packet)
-    batch.on_data(b"".join(packets)).link()
+    batch._on_data(b"".join(packets)).link()
     return batch, stops
 
 
 def decode_sets(packets: list[bytes]) -> tuple[Batch, list[int], list[int], list[bytes]]:
+    """Decode packets of version sets into one linked batch of MERGE operations.
+
+    Returns the batch, and for each packet its end in the batch, its reason and its owner.
+    """
     parts, reasons, owners = [], [], []
     for reader in _readers(packets, _SETS_HEADER, 24):
         _, reason, owner_length, _ = reader.fields
@@ -255,6 +329,10 @@ def decode_sets(packets: list[bytes]) -> tuple[Batch, list[int], list[int], list
 
 
 def decode_operations(packets: list[bytes]) -> tuple[Batch, list[int], list[int], list[int]]:
+    """Decode packets of forwarded operations into one linked batch.
+
+    Returns the batch, and for each packet its end in the batch, its ``timeout_ms`` and its ``layout``.
+    """
     parts, timeouts_ms, layouts = [], [], []
     for reader in _readers(packets, _OPERATIONS_HEADER, 33):
         _, timeout_ms, layout = reader.fields
@@ -275,6 +353,7 @@ def decode_operations(packets: list[bytes]) -> tuple[Batch, list[int], list[int]
 
 
 def decode_reads(packets: list[bytes]) -> tuple[int, bytearray, bytearray, list[int]]:
+    """Decode packets of reads; returns the count, the digests, the fingerprints, and each packet's end."""
     digests, prints, stops = bytearray(), bytearray(), []
     for reader in _readers(packets, _READS_HEADER, 24):
         digests += reader.take(16 * reader.count)
@@ -285,6 +364,11 @@ def decode_reads(packets: list[bytes]) -> tuple[int, bytearray, bytearray, list[
 
 
 def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | None = None) -> bytes:
+    """Copy the answers in a packet to the operations at ``index``; returns the encoded failures.
+
+    Args:
+        wanted: uint8 for each of them; 0 leaves an operation as it is.
+    """
     chosen = _chosen(batch, index)
     reader = _Reader(packet, _ANSWERS_HEADER, 5)
     _, failure_bytes, value_bytes = reader.fields
@@ -315,6 +399,7 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
 
 
 def decode_differences(packet: bytes, count: int) -> list[tuple[int, int, bytes]]:
+    """Decode the reply to reads: (index, status, version set) for each read whose status is not SAME."""
     if len(packet) < 5 * count or count < 0:
         raise ProtocolError("an answer to reads is too short")
     status, lengths = packet[:count], numbers(packet[count : 5 * count], "I")

@@ -1,4 +1,9 @@
-"""The reference kernel ``quorum``; its contract is ``native/quorum.pyi``."""
+"""Quorums of a batch: routes each operation to its nodes, counts their replies, and decides it.
+
+Each operation counts its replies for several *replica sets*: all asked nodes, and the primaries among them. A
+moving partition adds these two sets for its next replicas. A local quorum adds its voters, and ``EACH`` adds
+every site. An operation is decided when each set has its quorum, or when one set can no longer reach it.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +34,61 @@ from sadik.kernels.reference.batch import (
 )
 from sadik.kernels.reference.typed import HASH
 
-FORWARD, WRITE, HINT, READ, MISSING, DISK, SPARE = range(7)
-CLIENT, PEER, READER, SUBSTITUTE, ASKED = range(5)
-SHORT, STRANGE, ASIDE, FAR, UPDATED = 1, 2, 4, 8, 16
-ALL, PRIMARIES, NEXT, NEXT_PRIMARIES = 1, 2, 4, 8
-LOCAL, EACH = -1, -2
-SITES_MAX = 28
+# Shares: what a node is asked to do for a batch.
+FORWARD: Final = 0
+"""The node coordinates the operations."""
+WRITE: Final = 1
+"""The node stores the version sets as a primary."""
+HINT: Final = 2
+"""The node keeps the version sets as hints for a primary that is down."""
+READ: Final = 3
+"""The node compares its version sets with the coordinator's."""
+MISSING: Final = 4
+"""The node is down and has no fallback, so nothing is sent."""
+DISK: Final = 5
+"""The coordinator's own disk must sync the writes."""
+SPARE: Final = 6
+"""The node gets these reads only if another replica does not answer.
+
+It is either in a remote site, or a fallback while enough primaries are up.
+"""
+
+# The origins of a batch.
+CLIENT: Final = 0
+"""The batch comes from clients. Its operations may be forwarded to another coordinator."""
+PEER: Final = 1
+"""Another node has forwarded the batch. Its operations are not forwarded again."""
+READER: Final = 2
+"""The batch has reads that this node coordinates, whichever nodes store the keys."""
+SUBSTITUTE: Final = 3
+"""This node coordinates the batch as a fallback for all primaries."""
+ASKED: Final = 4
+"""The batch's keys were just read from R replicas (place ASKING). So its reads ask no other node."""
+
+# Bits that ``route`` returns.
+SHORT: Final = 1
+"""Some operations cannot reach their quorum now."""
+STRANGE: Final = 2
+"""Some operations belong to another coordinator, but may not be forwarded again."""
+ASIDE: Final = 4
+"""This node coordinates some operations as a fallback."""
+FAR: Final = 8
+"""Some operations need a replica in another site for their quorum."""
+UPDATED: Final = 16
+"""This node coordinates some writes that only the node in ``updaters`` may coordinate."""
+
+# Replica sets, as bits. Pairs of current and next replicas follow: the local voters, and then each site.
+ALL: Final = 1
+PRIMARIES: Final = 2
+NEXT: Final = 4
+NEXT_PRIMARIES: Final = 8
+
+# Site quorums, given instead of a number of replies.
+LOCAL: Final = -1
+"""The quorum that ``Table`` has in ``local``."""
+EACH: Final = -2
+"""A majority of the copies in every site that has some."""
+SITES_MAX: Final = 28
 
 _NOBODY: Final = 0xFFFF
 _N_MAX: Final = 16
@@ -46,6 +100,28 @@ _NO_NODES: Final[tuple[list[int], list[int]]] = [], []
 
 
 class Table:
+    """The routing table for buckets with ``n`` replicas: the nodes of each partition, in one node's view.
+
+    Args:
+        me: This node's number, or -1.
+        primaries, reachable: uint16, (partitions, n): each primary, and the node that is asked for it. That
+            is the primary itself, a fallback, or 0xffff for none.
+        coordinators: uint16, (partitions,).
+        next_n, next_primaries, next_reachable: The replicas after a move, which get writes but no reads.
+            ``next_n`` is 0 without a move.
+        sites: uint8, (nodes,): the site of each, numbered by distance from this node, whose own is 0. None:
+            all are in one.
+        updaters: uint16, (partitions,): the coordinator of all operations of a client's batch on a key if
+            clients act on the answer of one: an update, an ADD, a DELETE, or a MAKE of a set or sorted set.
+            0xffff holds the partition's updates back. None: ``coordinators``.
+        forwards_updates: All nodes know updates (``batch.UPDATES``).
+        checks_updaters: A forwarded update is held back unless this node is in ``updaters``.
+        local, next_local: uint16, (partitions, 2): a bit for each place whose reply counts for ``LOCAL``, and
+            the replies needed. None: a majority of all replicas.
+    Raises:
+        ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.
+    """
+
     def __init__(
         self,
         n: int,
@@ -69,34 +145,34 @@ class Table:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < _NOBODY or not 0 <= nodes <= _NOBODY:
             raise ValueError("me must be a node's number or -1")
-        self.n, self.next_n, self.me, self.nodes, self.partition_bits = n, next_n, me, nodes, partition_bits
-        self.forwards_updates, self.checks_updaters = forwards_updates, checks_updaters
-        self.replicas = self._pairs(primaries, reachable, n)
-        self.coordinators = [row[0] for row in self._rows(coordinators, 1)]
-        self.updaters = [] if updaters is None else [row[0] for row in self._rows(updaters, 1)]
-        self.next_replicas = [_NO_NODES] * (1 << partition_bits)
+        self.n, self.next_n, self.me, self.nodes, self._partition_bits = n, next_n, me, nodes, partition_bits
+        self._forwards_updates, self._checks_updaters = forwards_updates, checks_updaters
+        self._replicas = self._pairs(primaries, reachable, n)
+        self._coordinators = [row[0] for row in self._rows(coordinators, 1)]
+        self._updaters = [] if updaters is None else [row[0] for row in self._rows(updaters, 1)]
+        self._next_replicas = [_NO_NODES] * (1 << partition_bits)
         if next_n:
             if next_primaries is None or next_reachable is None:
                 raise TypeError("the next replicas are missing")
-            self.next_replicas = self._pairs(next_primaries, next_reachable, next_n)
-        self.local = [self._local_quorums(one) for one in (local, next_local)]
-        self.site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
-        if len(self.site) < nodes or max(self.site, default=0) >= SITES_MAX:
+            self._next_replicas = self._pairs(next_primaries, next_reachable, next_n)
+        self._local = [self._local_quorums(one) for one in (local, next_local)]
+        self._site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
+        if len(self._site) < nodes or max(self._site, default=0) >= SITES_MAX:
             raise ValueError(f"sites are numbered below {SITES_MAX}, one for each of {nodes} nodes")
 
     def _local_quorums(self, source: Buffer | None) -> list[tuple[int, int]]:
         """The voters of each partition as bits, and the replies needed."""
         if source is None:
             return []
-        found = numbers(source, "H")[: 2 << self.partition_bits]
-        if len(found) < 2 << self.partition_bits or max(found[1::2]) > _N_MAX:
+        found = numbers(source, "H")[: 2 << self._partition_bits]
+        if len(found) < 2 << self._partition_bits or max(found[1::2]) > _N_MAX:
             raise ValueError("each partition needs a local quorum of 0 to 16")
         return list(zip(found[::2], found[1::2], strict=True))
 
-    def voters(self, following: int, partition: int) -> list[tuple[int, int]]:
+    def _voters(self, following: int, partition: int) -> list[tuple[int, int]]:
         """The owner and the asked node of each place that counts in a local quorum."""
-        bits = self.local[following][partition][0] if self.local[following] else 0
-        pairs = zip(*(self.next_replicas if following else self.replicas)[partition], strict=True)
+        bits = self._local[following][partition][0] if self._local[following] else 0
+        pairs = zip(*(self._next_replicas if following else self._replicas)[partition], strict=True)
         return [pair for place, pair in enumerate(pairs) if bits >> place & 1]
 
     def _pairs(self, primaries: Buffer, reachable: Buffer, n: int) -> list[tuple[list[int], list[int]]]:
@@ -109,7 +185,7 @@ class Table:
 
     def _rows(self, source: Buffer, width: int) -> list[list[int]]:
         """The numbers of nodes, a row for each partition."""
-        partitions = 1 << self.partition_bits
+        partitions = 1 << self._partition_bits
         found = numbers(source, "H")[: partitions * width]
         if len(found) < partitions * width:
             raise ValueError(f"{len(found)} numbers are too few for {partitions} partitions")
@@ -117,8 +193,8 @@ class Table:
             raise ValueError(f"a table names a node beyond {self.nodes}")
         return [found[width * i : width * (i + 1)] for i in range(partitions)]
 
-    def partition(self, digest: bytes) -> int:
-        return int.from_bytes(digest[:2], "big") >> (16 - self.partition_bits)
+    def _partition(self, digest: bytes) -> int:
+        return int.from_bytes(digest[:2], "big") >> (16 - self._partition_bits)
 
 
 class _Count:
@@ -132,8 +208,18 @@ class _Count:
 
 
 class Tally:
+    """The replies to one batch.
+
+    Args:
+        stops: The end of each run of operations. A run is reported when all its operations are decided.
+    Attributes:
+        missed: Operations that have not reached their quorum; their status is FAILED.
+        reads, writes: Operations that are coordinated here.
+        waiting: Those of them that are not decided.
+    """
+
     def __init__(self, batch: Batch, stops: list[int]) -> None:
-        batch.check()
+        batch._check()
         if sorted(stops) != stops or [0, *stops][-1] != batch.count or min(stops, default=0) < 0:
             raise ValueError("stops must ascend, up to the number of operations")
         self.batch = batch
@@ -166,8 +252,23 @@ class Tally:
         next_w: int = 0,
         next_pw: int = 0,
     ) -> int:
+        """Give operations ``first`` <= i < ``stop`` their places; those with place END stay as they are.
+
+        A key is read first if it has an update, or two kinds of writes on one address. All operations on such
+        a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
+        status AGAIN if no primary can take them in a batch. So do all on a key whose update is held back.
+
+        While most primaries of an updated key are up, only they count for a majority. With several sites that
+        holds for every key.
+
+        Args:
+            are_updates: All operations belong to updates, whatever their kinds.
+            next_w, next_pw: Replies to a write that are needed from the next replicas.
+        Returns:
+            The bits SHORT, STRANGE, ASIDE, FAR and UPDATED. A refused operation has END and FAILED.
+        """
         batch, found = self.batch, 0
-        batch.check_stretch(first, stop)
+        batch._check_stretch(first, stop)
         quorums = [r, w, next_w, *(max(quorum, EACH) if quorum >= 0 else -99 for quorum in (pr, pw, next_pw))]
         if not all(EACH <= quorum <= _N_MAX for quorum in quorums):
             raise ValueError("a quorum must be 0 to 16, or one of sites")
@@ -186,24 +287,24 @@ class Tally:
                 batch.places[i], batch.status[i] = END, AGAIN
                 continue
             write = bool(batch.kinds[i] & WRITES)
-            updates = bool(table.updaters) and (are_updates or mark_of(batch.digest(i)) in self._updated)
+            updates = bool(table._updaters) and (are_updates or mark_of(batch.digest(i)) in self._updated)
             if self._knows_enough and not write:
                 batch.places[i] = HERE
                 continue
-            need, partition = self._counts[i].need, table.partition(batch.digest(i))
+            need, partition = self._counts[i].need, table._partition(batch.digest(i))
             coordinator = self._coordinator_of(i, table)
             if coordinator != _NOBODY:
                 _set_needs(need, 0, table, partition, *((w, pw) if write else (r, pr)))
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, next_w, next_pw)
-                if updates or any(table.site):
-                    _need_primaries(need, 0, *table.replicas[partition])
-                    _need_primaries(need, 1, *table.next_replicas[partition])
+                if updates or any(table._site):
+                    _need_primaries(need, 0, *table._replicas[partition])
+                    _need_primaries(need, 1, *table._next_replicas[partition])
             place, bit = _place(table, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
-                elif place != HERE and not (place == OTHER and table.forwards_updates):
+                elif place != HERE and not (place == OTHER and table._forwards_updates):
                     # The handler repeats the whole command, so its later operations must not run either.
                     self._held.add(mark_of(batch.digest(i)))
                     batch.places[i], batch.status[i] = END, AGAIN
@@ -218,24 +319,33 @@ class Tally:
 
     def _coordinator_of(self, i: int, table: Table) -> int:
         digest = self.batch.digest(i)
-        partition = table.partition(digest)
-        is_updated = bool(table.updaters) and mark_of(digest) in self._updated
-        if is_updated and (not self._is_forwarded or table.updaters[partition] == table.me):
-            return table.updaters[partition]
-        return table.coordinators[partition]
+        partition = table._partition(digest)
+        is_updated = bool(table._updaters) and mark_of(digest) in self._updated
+        if is_updated and (not self._is_forwarded or table._updaters[partition] == table.me):
+            return table._updaters[partition]
+        return table._coordinators[partition]
 
     def _is_held(self, i: int, table: Table) -> bool:
         """Whether an operation's key has an update without a coordinator, or one for another node."""
         digest = self.batch.digest(i)
-        if not table.updaters or mark_of(digest) not in self._updated:
+        if not table._updaters or mark_of(digest) not in self._updated:
             return False
-        updater = table.updaters[table.partition(digest)]
+        updater = table._updaters[table._partition(digest)]
         if not self._is_forwarded:
             return updater == _NOBODY
-        is_wrong = updater == _NOBODY or (table.checks_updaters and updater != table.me)
+        is_wrong = updater == _NOBODY or (table._checks_updaters and updater != table.me)
         return is_wrong and _is_update(self.batch, i)
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:
+        """Count the finished work of this node's replica, and list the requests for the other nodes.
+
+        Args:
+            pending: This node's writes count only once they are synced to disk.
+        Returns:
+            (share, node, the primary that it replaces or -1, replica sets that the reply counts in,
+            operations as int32 each). A node gets one request for each share. It gets more if it is a
+            fallback for other nodes, or is in different replica sets of different partitions.
+        """
         if self._asked:
             raise ValueError("the batch has been sent already")
         self._asked = True
@@ -252,7 +362,7 @@ class Tally:
     def _shares_of(self, i: int, table: Table, pending: bool) -> list[tuple[int, int, int, int]]:
         """The nodes that operation ``i`` involves, and the replica sets in which each one's answer counts."""
         batch, count, me = self.batch, self._counts[i], table.me
-        partition = table.partition(batch.digest(i))
+        partition = table._partition(batch.digest(i))
         if batch.places[i] in (END, STAND_IN, ASKING):
             return []
         if batch.places[i] == OTHER:
@@ -267,8 +377,8 @@ class Tally:
             count.need = [0] * len(count.need)
             return []
         shares = []
-        owners, asked = table.replicas[partition]
-        next_owners, next_asked = table.next_replicas[partition] if write else _NO_NODES
+        owners, asked = table._replicas[partition]
+        next_owners, next_asked = table._next_replicas[partition] if write else _NO_NODES
         if batch.places[i] == HERE:
             # A fallback has written hints, even if it is a primary among the next replicas.
             is_primary = me in owners
@@ -276,7 +386,9 @@ class Tally:
             if me in next_asked:
                 own |= NEXT | NEXT_PRIMARIES * (is_primary and me in next_owners)
             mine = [owner for owner, node in zip(owners, asked, strict=True) if node == me]
-            copy = min(mine, key=lambda owner: (owner != me, table.site[owner] != table.site[me]), default=me)
+            copy = min(
+                mine, key=lambda owner: (owner != me, table._site[owner] != table._site[me]), default=me
+            )
             own = self._with_site(own, table, partition, copy, me)
             if write and pending:
                 shares.append((DISK, table.nodes, -1, own))
@@ -295,7 +407,7 @@ class Tally:
                 continue
             is_primary = node == owner
             sets = self._with_site(sets | (sets << 1) * is_primary, table, partition, owner, node)
-            what = READ if table.site[node] <= farthest else SPARE
+            what = READ if table._site[node] <= farthest else SPARE
             if not is_primary and what == READ:
                 live = sum(one == other != _NOBODY for one, other in now)
                 what = SPARE if 0 < count.need[0] <= live else READ
@@ -320,18 +432,26 @@ class Tally:
         """Add the replica sets of ``LOCAL`` and ``EACH`` in which a node's reply for an owner counts."""
         for following, bit in enumerate((ALL, NEXT)):
             if sets & bit and self._least_quorum < 0:
-                sets |= ((owner, node) in table.voters(following, partition)) << _LOCAL_SET + following
-                if self._least_quorum == EACH and table.site[node] == table.site[owner]:
-                    sets |= 1 << _SITE_SETS + 2 * table.site[node] + following
+                sets |= ((owner, node) in table._voters(following, partition)) << _LOCAL_SET + following
+                if self._least_quorum == EACH and table._site[node] == table._site[owner]:
+                    sets |= 1 << _SITE_SETS + 2 * table._site[node] + following
         return sets
 
     def settle(self, index: Buffer, sets: int, good: Buffer | None = None) -> list[int]:
+        """Count a node's reply to the operations at ``index``, or its failure to reply.
+
+        Args:
+            sets: The replica sets that its answer counts in, as ``ask`` gave them.
+            good: uint8 for each of them: whether its answer counts. None: for all.
+        Returns:
+            Runs that are decided now.
+        """
         chosen = numbers(index, "i")
         marks = [1] * len(chosen) if good is None else numbers(good, "B")
         if len(marks) < len(chosen):
             raise ValueError(f"good has {len(marks)} bytes, {len(chosen)} are needed")
         for i, mark in zip(chosen, marks, strict=False):
-            self.batch.check_index(i)
+            self.batch._check_index(i)
             _count(self._counts[i].hope, sets, -1)
             _count(self._counts[i].got, sets, mark != 0)
             self._decide(i)
@@ -356,25 +476,29 @@ class Tally:
             self._ready.append(count.run)
 
     def take(self) -> list[int]:
+        """The decided runs that no call has returned yet."""
         ready, self._ready = self._ready, []
         return ready
 
     def finish(self, index: Buffer) -> list[int]:
+        """Decide operations whose statuses were set elsewhere; returns the runs that are decided now."""
         for i in numbers(index, "i"):
-            self.batch.check_index(i)
+            self.batch._check_index(i)
             self.batch.places[i] = END
             self._decide(i)
         return self.take()
 
     def undecided(self, index: Buffer) -> bytes:
+        """A uint8 for each operation at ``index``, which is set if the operation is not decided."""
         chosen = numbers(index, "i")
         for i in chosen:
-            self.batch.check_index(i)
+            self.batch._check_index(i)
         return bytes(not self._counts[i].decided for i in chosen)
 
-    def lacking(self, index: int) -> tuple[int, int, int]:
-        self.batch.check_index(index)
-        count = self._counts[index]
+    def lacking(self, i: int) -> tuple[int, int, int]:
+        """The first replica set that lacks replies: (set, replies received, replies needed), or zeros."""
+        self.batch._check_index(i)
+        count = self._counts[i]
         for which, (got, need) in enumerate(zip(count.got, count.need, strict=True)):
             if got < need:
                 return 1 << which, got, need
@@ -406,14 +530,14 @@ def _set_needs(
     need: list[int], following: int, table: Table, partition: int, wanted: int, primaries: int
 ) -> None:
     """Record the quorum needed from the current replicas, or from the ``following`` ones."""
-    owners, _ = (table.next_replicas if following else table.replicas)[partition]
-    if wanted == LOCAL and not table.local[following]:
+    owners, _ = (table._next_replicas if following else table._replicas)[partition]
+    if wanted == LOCAL and not table._local[following]:
         wanted = len(owners) // 2 + 1
     need[2 * following : 2 * following + 2] = max(wanted, 0), primaries
     if wanted == LOCAL:
-        need[_LOCAL_SET + following] = table.local[following][partition][1]
+        need[_LOCAL_SET + following] = table._local[following][partition][1]
     elif wanted == EACH:
-        for site, copies in Counter(table.site[owner] for owner in owners if owner != _NOBODY).items():
+        for site, copies in Counter(table._site[owner] for owner in owners if owner != _NOBODY).items():
             need[_SITE_SETS + 2 * site + following] = copies // 2 + 1
 
 
@@ -430,29 +554,29 @@ def _need_primaries(need: list[int], following: int, owners: list[int], asked: l
 
 def _farthest_asked(need: list[int], following: int, table: Table, partition: int) -> int:
     """The farthest site that an operation must ask for its quorum; ``SITES_MAX`` if it cannot get one now."""
-    owners, asked = (table.next_replicas if following else table.replicas)[partition]
+    owners, asked = (table._next_replicas if following else table._replicas)[partition]
     live = [(owner, node) for owner, node in zip(owners, asked, strict=True) if node != _NOBODY]
     primaries = [node for owner, node in live if node == owner]
     wanted = need[2 * following]
     groups = [
         (wanted, primaries if wanted <= len(primaries) else [node for _, node in live]),
         (need[2 * following + 1], primaries),
-        (need[_LOCAL_SET + following], [node for _, node in table.voters(following, partition)]),
+        (need[_LOCAL_SET + following], [node for _, node in table._voters(following, partition)]),
     ]
     for site, count in enumerate(need[_SITE_SETS + following :: 2]):
         if count:
-            there = [node for owner, node in live if table.site[owner] == table.site[node] == site]
+            there = [node for owner, node in live if table._site[owner] == table._site[node] == site]
             groups.append((count, there))
     farthest = 0
     for count, nodes in groups:
-        sites = [0, *sorted(table.site[node] for node in nodes if node != _NOBODY)]
+        sites = [0, *sorted(table._site[node] for node in nodes if node != _NOBODY)]
         farthest = max(farthest, sites[count] if count < len(sites) else SITES_MAX)
     return farthest
 
 
 def _place(table: Table, partition: int, coordinator: int, need: list[int], source: int) -> tuple[int, int]:
     """An operation's place, and the bit that ``route`` gives for it."""
-    owners, asked = table.replicas[partition]
+    owners, asked = table._replicas[partition]
     if coordinator == _NOBODY or SITES_MAX in [
         _farthest_asked(need, one, table, partition) for one in (0, 1)
     ]:

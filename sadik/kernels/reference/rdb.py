@@ -1,4 +1,4 @@
-"""The loops over the bytes of Redis' RDB format. Contract in ``native/rdb.pyi``."""
+"""The loops over the bytes of Redis' RDB format."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ _TABLE: Final = [_remainder(byte) for byte in range(256)]
 
 
 def crc64(data: bytes, crc: int = 0) -> int:
+    """The CRC-64 of Redis (Jones' polynomial, reflected). ``crc`` is that of the bytes before ``data``."""
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8
     return crc
@@ -44,6 +45,11 @@ def _runs(packed: bytes) -> Iterator[tuple[int, int, int]]:
 
 
 def lzf_expand(packed: bytes, length: int) -> bytes:
+    """The ``length`` bytes that LZF has compressed. The input is checked before their memory is taken.
+
+    Raises:
+        ValueError: The input is damaged, or gives another length.
+    """
     if sum(count for count, _, _ in _runs(packed)) != length:
         raise ValueError(_BAD_LZF)
     made = bytearray()
@@ -56,6 +62,11 @@ def lzf_expand(packed: bytes, length: int) -> bytes:
 
 
 def listpack_items(packed: bytes, count_max: int) -> list[bytes]:
+    """The first ``count_max`` items of a listpack. Integers come as their decimal text.
+
+    Raises:
+        ValueError: The listpack is damaged.
+    """
     end = len(packed) - 1
     if end < 6 or int.from_bytes(packed[:4], "little") != len(packed) or packed[end] != 0xFF:
         raise ValueError(_BAD_LISTPACK)

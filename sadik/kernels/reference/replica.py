@@ -1,4 +1,10 @@
-"""The reference kernel ``replica``; its contract is ``native/replica.pyi``."""
+# This file has over 600 lines because it also documents the native kernel.
+"""A replica's loops over version sets: apply a batch, merge other nodes' writes, and answer their reads.
+
+Version sets, their bytes and their fingerprints are ``versions``'. ``stored`` is what an engine's
+``read_batch`` has given for the first operations of a batch. All cost tens of nanoseconds an operation
+and the copy of what they return; no Python object per operation.
+"""
 
 from __future__ import annotations
 
@@ -62,8 +68,28 @@ from sadik.kernels.reference.versions import (
 )
 from sadik.kernels.reference.versions import merge as merged_set
 
-SAME, DIFFERENT, UNREADABLE = range(3)
-MERGED, KNOWN, INVALID, LIMIT, CLOCK = range(5)
+# Statuses of ``compare_batch``.
+SAME: Final = 0
+"""The set stored here has the fingerprint that was given."""
+DIFFERENT: Final = 1
+"""The stored version set has another fingerprint. The answer has that set, or ``b""`` for none."""
+UNREADABLE: Final = 2
+"""The stored version set cannot be read. This differs from an absent key."""
+
+# Statuses of ``merge``.
+MERGED: Final = 0
+"""The merged set differs from what was there and is to be stored."""
+KNOWN: Final = 1
+"""Everything in the incoming set was known; nothing is to be stored."""
+INVALID: Final = 2
+"""The incoming bytes are no version set."""
+LIMIT: Final = 3
+"""The merged set would exceed what the format holds."""
+CLOCK: Final = 4
+"""The incoming version set has a stamp beyond ``stamp_limit``.
+
+If the stored set is beyond that limit already, stamps up to 2**32 above it are accepted.
+"""
 
 _STORED, _ABSENT, _ERROR = range(3)
 _TIME_LIMIT: Final = 1 << 62
@@ -71,13 +97,17 @@ _PAYLOAD_BYTES_MAX: Final = 2**32 - 1
 _AHEAD_STEP: Final = 2**32
 _APPENDED_MAX: Final = 4 << 20
 _WHOLE: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-UNIT: Final = 10**17
+_UNIT: Final = 10**17
 """A total stores the number 1 as this many units."""
 
 Stored: TypeAlias = tuple[int, Buffer, Buffer, Buffer]
+"""An engine's read: count, statuses (uint8: STORED, ABSENT, ERROR), sets, offsets (int64, count + 1)."""
 
 
 class Compared(NamedTuple):
+    """Answers to a read: ``sets[set_offsets[i]:set_offsets[i + 1]]`` (int64, count + 1) where status is
+    DIFFERENT."""
+
     status: bytearray
     sets: bytearray
     set_offsets: bytearray
@@ -114,7 +144,7 @@ def _is_set(data: bytes) -> bool:
 
 def _open(batch: Batch, stored: Stored) -> list[bytes | None]:
     """The stored sets of the operations that were read for; checks the batch as well."""
-    batch.check()
+    batch._check()
     taken, status, data, offsets = stored
     if not 0 <= taken <= batch.count:
         raise ValueError("more was read than the batch has operations")
@@ -157,6 +187,39 @@ def apply(
     asks: bool = False,
     stamp_earliest: int = 0,
 ) -> int:
+    """Run a batch's reads and writes on version sets in arrival order: the one loop of the data path.
+
+    A read finds the newest live value as ``versions.newest`` does; a SET is ``event(current, None, ...)`` of
+    a string, a DELETE of a tombstone. An operation sees the set that the latest write before it on its
+    address has made, else what is stored. The stamp of a write is the least that is >= stamp_first + i and
+    greater than all it knows and its floor. A SET takes the last operation's i, unless the next write of its
+    address is a SET, too. A write is minted under ``versions.ephemeral(actor)`` where all that
+    it replaces expires no later than it does, as a tombstone then does, too. Behind an operation
+    that was refused (LIMIT before CLOCK) or is AGAIN, those on its key and on the elements of that are AGAIN.
+    Operations with another place than HERE are left alone.
+
+    An ADD goes on with the actor's total (``typed.increment``), and GET finds the sum as text. Operations on
+    elements stand behind the KEY of their key: they see what is above its bottom. AGAIN is the status of what
+    needs more: a key of another type, a sum that is no whole number of 64 bits.
+
+    An update runs on the set that is here, so the other replicas must have been asked before. An APPEND keeps
+    the expiry and metadata of the value. It is AGAIN for a counter, for a result above ``value_bytes_max``,
+    and once the APPENDs before it have made 4 MiB of sets. A SCORE goes on with the actor's total.
+
+    Args:
+        stamp_first: First of ``batch.count`` stamps reserved for this batch.
+        stamp_limit: Greatest stamp that may be minted now. Where a key, or its floor, is beyond it, the key
+            goes on from there: its writes get the next stamp.
+        asks: Other replicas may know more. A KEY that finds nothing and has a MAKE behind it then gets the
+            place ASKING. So do the later operations on its key, and on a few other keys, unless they are
+            AGAIN.
+        stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
+            on that is above all it knows, its floor, and the expiry of a counter or collection.
+    Returns:
+        The greatest stamp minted, 0 when none was: the clock must not fall behind it.
+    Raises:
+        ValueError: ``stored`` does not fit, or a column does not hold what it should. Nothing was done.
+    """
     held = _open(batch, stored)
     for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
         _check_uint64(number, name)
@@ -252,7 +315,7 @@ def apply(
                 batch.values += text
             if maker >= 0:
                 read_at[maker] = item(batch.value_starts, "q", i)
-    batch.keep_sets(sets)
+    batch._keep_sets(sets)
     return stamp_last
 
 
@@ -340,10 +403,10 @@ def _text_of(view: View) -> bytes | None:
         return base
     if not _WHOLE.fullmatch(base) or not -(2**63) <= int(base) < 2**63:
         return None
-    units = int(base) * UNIT + view.total
-    if not -(2**63) * UNIT <= units < 2**63 * UNIT:
+    units = int(base) * _UNIT + view.total
+    if not -(2**63) * _UNIT <= units < 2**63 * _UNIT:
         return None
-    whole, rest = divmod(abs(units), UNIT)
+    whole, rest = divmod(abs(units), _UNIT)
     text = b"%s%d" % (b"-" if units < 0 else b"", whole)
     return text + b"." + (b"%017d" % rest).rstrip(b"0") if rest else text
 
@@ -363,7 +426,7 @@ def _add(
     stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
-    return columns.OK, increment(current, view.bottom, clock.actor, stamp, amount * UNIT)
+    return columns.OK, increment(current, view.bottom, clock.actor, stamp, amount * _UNIT)
 
 
 def _score(
@@ -372,14 +435,14 @@ def _score(
     base = bytes(8) if view.value is None else view.value.payload
     if len(context(current)) >= ENTRIES_MAX or not is_decimal(payload) or len(base) != 8:
         return columns.AGAIN, b""
-    units = int(Fraction(payload.decode()) * UNIT)
+    units = int(Fraction(payload.decode()) * _UNIT)
     (score,), total = struct.unpack("<d", base), view.total or 0
-    if not (abs(total) < 2**50 * UNIT and abs(score) < 2**51):
+    if not (abs(total) < 2**50 * _UNIT and abs(score) < 2**51):
         return columns.AGAIN, b""
     stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
-    batch.answer(i, columns.OK, score_text(score + (total + units) / UNIT))
+    batch.answer(i, columns.OK, score_text(score + (total + units) / _UNIT))
     return columns.OK, increment(current, view.bottom, clock.actor, stamp, units)
 
 
@@ -441,6 +504,15 @@ def _due_of(batch: Batch, i: int, made: bytes, base: bytes, now_ms: int) -> int:
 
 
 def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tuple[int, int]:
+    """Merge the payloads of a batch, which are version sets, into what is stored, in order.
+
+    ``sets`` are those to be stored, of operations with status MERGED; ``flags`` say which have nothing but
+    tombstones.
+
+    Returns:
+        The greatest stamp among the sets that were merged, 0 for none; and how many stored sets could not be
+        read: the incoming set took their place.
+    """
     held = _open(batch, stored)
     _check_uint64(stamp_limit, "stamp_limit")
     incoming, links = _payloads(batch, len(held)), numbers(batch.previous, "i")
@@ -482,11 +554,18 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         put(batch.due, "q", i, _due_of(batch, i, result, base, now_ms))
         sets[i] = seen[i] = result
         stamp_last = max(stamp_last, stamp_max(one))
-    batch.keep_sets(sets)
+    batch._keep_sets(sets)
     return stamp_last, unreadable
 
 
 def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
+    """Fill ``before``, ``after``, ``due`` and ``flags`` of a batch of finished sets (``Batch.of_sets``).
+
+    Args:
+        met: For each operation, the stored set that it replaces.
+    Raises:
+        CorruptRecord: One is no version set.
+    """
     if len(met) != batch.count:
         raise ValueError(f"{len(met)} sets for {batch.count} operations")
     for i, base in enumerate(met):
@@ -498,6 +577,10 @@ def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
 
 
 def look(batch: Batch, stored: Stored) -> None:
+    """Record the fingerprints of the stored version sets, for reads that are answered later.
+
+    An operation whose set is unreadable gets the place HERE_BLIND.
+    """
     for i, held in enumerate(_open(batch, stored)):
         here = batch.places[i] == HERE
         found = fingerprint(batch.digest(i), held) if here and held is not None else 0
@@ -515,6 +598,11 @@ def compare_batch(
     stored: Buffer,
     stored_offsets: Buffer,
 ) -> Compared:
+    """A replica's answer to a coordinator that sent the fingerprints of its own sets (uint64 each).
+
+    Raises:
+        ValueError: As ``fingerprints``.
+    """
     if count < 0:
         raise ValueError("count must not be negative")
     keys, theirs = bytes(digests), numbers(fingerprints, "Q")

@@ -1,4 +1,19 @@
-"""The reference kernel ``resp``. It keeps an incomplete command, and parses it again from its start."""
+# This file has over 600 lines because it also documents the native kernel.
+"""The Redis protocol, RESP2 and RESP3, as a pure parser and encoder. Edge rules as Redis 7 has them.
+
+*Fast-path* commands need no Python: reads, blind writes, and the updates that a batch knows. They are parsed
+straight into a ``Batch`` that all connections of a turn share. Each key is one operation. A deleted key is
+two, because a LOOK before the DELETE finds values that only other replicas have. Replies are encoded from the
+batch's results. Any other command comes out as a list of arguments.
+
+What a connection sends gives the same commands, operations and errors however it is cut into pieces.
+Differences from Redis, all in what no client sends: a line of more than 65536 bytes is refused even when its
+end came along with it (Redis: only when its end was read later), a NUL in a line is a byte like any other
+(Redis waits for ever), and a whole command has a limit of its own.
+
+The reference keeps an incomplete command, and parses it again from its start. ``resp_fast_path`` has the
+encoders and the table of fast-path commands.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +21,7 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from sadik.errors import ProtocolError
 from sadik.kernels.buffers import Buffer
@@ -56,10 +71,18 @@ __all__ = [
     "take_fast",
 ]
 
-NEED_INPUT = 0
-COMMAND = 1
-BATCH_FULL = 2
-ASIDE = 3
+
+# Results of ``Parser.pull``.
+NEED_INPUT: Final = 0
+"""All input is parsed, but for a part of a command."""
+COMMAND: Final = 1
+"""A command stands in ``Parser.arguments``."""
+BATCH_FULL: Final = 2
+"""The next operation finds no room: run the batch, and pull into another."""
+
+# A further result of ``take_fast``.
+ASIDE: Final = 3
+"""The client buffer was skipped, because its connection pulls the commands itself."""
 
 LINE_BYTES_MAX = 65536
 UNAUTHENTICATED_ELEMENTS_MAX = 10
@@ -73,17 +96,45 @@ CONTROL = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 class Parser:
+    """One connection's input: incremental, scanning no byte twice, holding no more than its limits.
+
+    A bytes object is parsed where it is and let go when all of it is read. The memory held for a part of a
+    command is at most about twice the bytes that came of it, plus the objects of its finished elements: a
+    length announced costs nothing. Idle, a parser holds at most 4 KiB.
+
+    Args:
+        bulk_bytes_max: Longest bulk string taken (``proto-max-bulk-len``); longer is a protocol error before
+            anything is allocated.
+        request_bytes_max: Bytes of one whole command as sent, headers included; a longer one is refused.
+        arguments_max: Elements of one command; one with more is refused.
+    Raises:
+        ValueError: A limit below 1, or ``arguments_max`` above 2**31 - 1.
+    """
+
+    arguments: list[bytes]
+    """The command for which the last ``pull`` returned COMMAND (read-only). Its first item is the name sent.
+
+    It is empty after COMMAND only if the command is refused. The caller may keep the list, because the next
+    ``pull`` makes a new one.
+    """
+    refusal: str | None
+    """The limit that the last pulled command exceeds, as an error text; or None (read-only).
+
+    The parser has dropped that command, and continues after it.
+    """
     authenticated: bool
+    """True at first. While it is False, a command may have 10 elements of 16384 bytes at most."""
     reads_only: bool
+    """False at first. While it is True, no write takes the fast path."""
 
     def __init__(self, bulk_bytes_max: int, request_bytes_max: int, arguments_max: int = 1048576) -> None:
         if bulk_bytes_max < 1 or request_bytes_max < 1 or not 1 <= arguments_max < 2**31:
             raise ValueError("a limit of the parser is out of range")
-        self.bulk_bytes_max = bulk_bytes_max
-        self.request_bytes_max = request_bytes_max
-        self.arguments_max = arguments_max
-        self.arguments: list[bytes] = []
-        self.refusal: str | None = None
+        self._bulk_bytes_max = bulk_bytes_max
+        self._request_bytes_max = request_bytes_max
+        self._arguments_max = arguments_max
+        self.arguments = []
+        self.refusal = None
         self.authenticated = True
         self.reads_only = False
         # The state of a refused command: the reason, the missing elements, and the bytes left to skip.
@@ -93,13 +144,42 @@ class Parser:
         self._failure: str | None = None
 
     def feed(self, data: Buffer) -> None:
+        """Take bytes from the socket; after a protocol error they are dropped.
+
+        A ``bytes`` object fed when all before it is pulled is kept, not copied; anything else is copied. Any
+        amount may be fed before it is pulled: the owner limits it by ``buffered``.
+        """
         if self._failure is None:
             self._input += memoryview(data).cast("B")
 
     def buffered(self) -> int:
+        """Bytes fed that belong to commands not yet pulled, the one under way included; 0 after an error."""
         return len(self._input)
 
     def pull(self, batch: Batch | None, prefix: bytes, room: int) -> int:
+        """Take the next commands from the input.
+
+        Fast-path commands are added to ``batch`` until this call has added ``room`` >= 0 operations. Any
+        other command, a full batch or the end of the input stops it earlier. A command takes the fast path if
+        it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid are keys of 1 to
+        65535 bytes, canonical integers, and a time to live of 1 to 2**48 milliseconds. Other commands come
+        out as arguments. With ``batch=None`` all do, as in MULTI, before AUTH, or with client options.
+
+        Args:
+            prefix: ``bucket length | bucket``, the first part of each name; not looked at without a batch.
+        Returns:
+            NEED_INPUT, COMMAND or BATCH_FULL. BATCH_FULL takes nothing from the input: pulling again into the
+            same batch, or with ``room`` 0, gives it again.
+        Raises:
+            ProtocolError: The text is Redis' own, without ``-ERR ``; it may hold any byte as the character of
+                that number, so encode it as latin-1. An empty text means: close at once without a reply
+                (``POST`` and ``Host:``: a browser was made to talk to us). What this call had appended before
+                is in the batch and is to be run and answered first. Everything else is dropped, and every
+                later call raises the same.
+            ValueError: ``prefix`` is not of that form, ``room`` is negative, or the batch is linked; nothing
+                was taken.
+        Cost: about 50 ns an operation of 100 bytes, 200 ns a call.
+        """
         if batch is not None:
             check_prefix(batch, prefix)
             if room < 0:
@@ -116,7 +196,12 @@ class Parser:
             raise
 
     def drop_fast(self) -> str:
-        trial = Parser(self.bulk_bytes_max, self.request_bytes_max, self.arguments_max)
+        """Drop the next command without copying its arguments, and return its name in ``FAST_PATH``.
+
+        Other and incomplete commands stay for ``pull``, and the result is empty. So may an irregular command,
+        or one that ``pull`` has begun.
+        """
+        trial = Parser(self._bulk_bytes_max, self._request_bytes_max, self._arguments_max)
         trial.feed(b"" if self._excess else self._input)
         with suppress(ProtocolError):
             if (command := trial._command()) and fast_command(command[0]):
@@ -186,7 +271,7 @@ class Parser:
         stop = self._line_end(0, b"\n", "too big inline request")
         if stop is None:
             return None
-        if stop + 1 > self.request_bytes_max:
+        if stop + 1 > self._request_bytes_max:
             raise ProtocolError("Protocol error: too big request")
         line = bytes(self._input[:stop])
         words = split_line(line[:-1] if line.endswith(b"\r") else line)
@@ -205,8 +290,8 @@ class Parser:
         if count > UNAUTHENTICATED_ELEMENTS_MAX and not self.authenticated:
             raise ProtocolError("Protocol error: unauthenticated multibulk length")
         start = stop + 2
-        if count > self.arguments_max:
-            text = f"a command has {count} arguments; at most {self.arguments_max} are taken"
+        if count > self._arguments_max:
+            text = f"a command has {count} arguments; at most {self._arguments_max} are taken"
             self._exceed(start, count, text)
             return None
         while len(words) < count:
@@ -215,8 +300,8 @@ class Parser:
                 return None
             start, length = header
             stop = start + length
-            if stop + 2 > self.request_bytes_max:
-                text = f"a command is longer than {self.request_bytes_max} bytes"
+            if stop + 2 > self._request_bytes_max:
+                text = f"a command is longer than {self._request_bytes_max} bytes"
                 self._exceed(start, count - len(words), text)
                 self._left = length + 2
                 return None
@@ -235,7 +320,7 @@ class Parser:
             shown = chr(self._input[start]).replace("\r", " ").replace("\n", " ")
             raise ProtocolError(f"Protocol error: expected '$', got '{shown}'")
         length = integer(bytes(self._input[start + 1 : stop]))
-        if length is None or not 0 <= length <= self.bulk_bytes_max:
+        if length is None or not 0 <= length <= self._bulk_bytes_max:
             raise ProtocolError("Protocol error: invalid bulk length")
         if length > UNAUTHENTICATED_BULK_BYTES_MAX and not self.authenticated:
             raise ProtocolError("Protocol error: unauthenticated bulk length")
@@ -281,7 +366,20 @@ def unescape(escape: re.Match[bytes]) -> bytes:
 
 
 class ReadyQueue:
+    """The client buffers of one server that have input, in the order of arrival.
+
+    Attributes:
+        missing: The number of expected buffers that are not in the queue yet.
+        is_received: The first buffer has joined by ``receive``, and not by ``enlist``.
+    """
+
     def __init__(self, first: Callable[[], object], complete: Callable[[], object]) -> None:
+        """Create an empty queue.
+
+        Args:
+            first: Called when a buffer joins the empty queue.
+            complete: Called when the last missing buffer joins, unless the queue was empty.
+        """
         self._first = first
         self._complete = complete
         self.is_received = False
@@ -296,18 +394,21 @@ class ReadyQueue:
         return len(self._lanes)
 
     def expect(self, lanes: list[ClientBuffer]) -> None:
+        """Count these buffers as missing until they join the queue, or until the next ``take``."""
         for lane in lanes:
             if lane not in self._lanes and lane not in self._expected:
                 self._expected.append(lane)
 
     def forget(self) -> None:
+        """Stop expecting the missing buffers."""
         self._expected = []
 
     def take(self) -> list[ClientBuffer]:
+        """Remove and return all queued buffers. They may join again, and none is expected any more."""
         taken, self._lanes, self._expected = self._lanes, [], []
         return taken
 
-    def enter(self, lane: ClientBuffer, is_received: bool) -> None:
+    def _enter(self, lane: ClientBuffer, is_received: bool) -> None:
         if lane in self._lanes:
             return
         self._lanes.append(lane)
@@ -322,6 +423,26 @@ class ReadyQueue:
 
 
 class ClientBuffer(Parser):
+    """A connection's parser, which joins the server's ready queue when it has input.
+
+    The event loop calls ``receive`` directly, so input runs no Python code of Sadik.
+
+    Attributes:
+        plain: ``take_fast`` may pull from this buffer. It is False at first, and while the connection
+            handles commands itself.
+        waiting: Commands are in flight. Nothing is pulled until they are answered.
+        needs_attention: The connection sets this so that the answer does not set ``is_fast`` again.
+        ignores_input: Input is dropped from now on; ``dropped`` tells that some was.
+        prefix: As in ``pull``.
+        resp3: Replies are RESP3.
+        transport: With a ``descriptor`` of 0 or more, its stream socket: replies go straight there, unless
+            ``transport.is_closing()``, or bytes wait in it: ``queued`` is set by whoever writes to it, and
+            cleared where ``transport.get_write_buffer_size()`` is 0.
+        seal: Encrypts the direct replies of a TLS connection. Bytes that the socket does not take are written
+            to ``transport``.
+        owner: None before ``attach``. received: Bytes taken in so far.
+    """
+
     prefix: bytes
 
     def __init__(self, bulk_bytes_max: int, request_bytes_max: int, arguments_max: int = 1048576) -> None:
@@ -339,31 +460,46 @@ class ClientBuffer(Parser):
         self._line: ReadyQueue | None = None
 
     def attach(self, owner: Any, line: ReadyQueue) -> None:
+        """Attach the buffer to its connection and its server.
+
+        Args:
+            owner: The connection, which ``take_fast`` returns.
+            line: The server's ready queue.
+        """
         self.owner = owner
         self._line = line
 
     def receive(self, data: Buffer) -> None:
+        """Feed input to the parser, and join the ready queue."""
         if self.ignores_input:
             self.dropped = True
             return
         self.feed(data)
         self.received += len(memoryview(data))
         if self._line is not None:
-            self._line.enter(self, True)
+            self._line._enter(self, True)
 
     def enlist(self) -> None:
+        """Join the ready queue, unless the buffer is queued already or not attached."""
         if self._line is not None:
-            self._line.enter(self, False)
+            self._line._enter(self, False)
 
     def wait(self) -> None:
+        """Set ``waiting`` and clear ``is_fast``. The buffer needs attention unless ``is_fast`` was set."""
         self.waiting = True
         self.needs_attention = not self.is_fast
         self.is_fast = False
 
     def uncork(self) -> None:
-        """Do nothing, because ``send`` lets all bytes leave at once."""
+        """Let the bytes leave that the system holds because of ``has_more``."""
+        # The reference's ``send`` holds no bytes back.
 
     def send(self, data: bytes, has_more: bool = False) -> int:
+        """Write straight to the socket, unless the transport has bytes that wait. Returns how many went.
+
+        Args:
+            has_more: The system may hold the bytes until the next write, or until ``uncork``.
+        """
         if self.descriptor < 0 or self.transport.is_closing():
             return 0
         self.queued = self.queued and self.transport.get_write_buffer_size() > 0
@@ -393,6 +529,11 @@ def write_now(descriptor: int, data: bytes) -> int:
 
 
 class Runs:
+    """The runs of a batch. A run is the consecutive operations of one client buffer.
+
+    Run k has the operations ``stops[k - 1]`` <= i < ``stops[k]``, and comes from ``lanes[k]``.
+    """
+
     def __init__(self) -> None:
         self.lanes: list[ClientBuffer] = []
         self.stops: list[int] = []
@@ -400,14 +541,17 @@ class Runs:
         self._hits = self._misses = 0
 
     def add(self, lane: ClientBuffer, stop: int) -> None:
+        """Add the run of a client buffer that ends at operation ``stop``."""
         self.lanes.append(lane)
         self.stops.append(stop)
 
     def wait(self) -> None:
+        """Call ``wait`` on the client buffer of each run."""
         for lane in self.lanes:
             lane.wait()
 
     def take_counts(self) -> tuple[list[tuple[str, int]], int, int]:
+        """The statistics since the last call: (name, count) of the answered commands, hits, and misses."""
         found = [(form.split()[0], self._counts[form]) for form in FORMS if form in self._counts]
         result = found, self._hits, self._misses
         self._counts, self._hits, self._misses = {}, 0, 0
@@ -416,6 +560,22 @@ class Runs:
     def answer(
         self, numbers: Sequence[int], batch: Batch, now_ms: int = 0
     ) -> tuple[int, int, list[tuple[Any, bytes]], list[Any], list[int]]:
+        """Send the replies of some runs, encoded as by ``encode_run``, straight to their sockets.
+
+        Nothing blocks and no signal is raised. A waiting buffer returns to the fast path, unless it needs
+        attention.
+
+        Args:
+            now_ms: Wall time, for what is left of a time to live.
+        Returns:
+            Five items. The first two count the answered commands and the sent bytes. The third lists each
+            connection whose socket did not take all bytes, with the rest. The fourth lists the connections
+            that need attention, and still wait. The fifth lists the runs that were not answered, because one
+            of their operations was not done.
+        Raises:
+            ValueError: A run that does not exist, or a value out of bounds; nobody was answered.
+        Cost: the system calls, and about 100 ns a client.
+        """
         if not all(0 <= number < len(self.lanes) for number in numbers):
             raise ValueError("there is no such run")
         spans = [(self.stops[number - 1] if number else 0, self.stops[number]) for number in numbers]
@@ -452,6 +612,13 @@ class Runs:
 def take_fast(
     lanes: list[ClientBuffer], batch: Batch, room: int, runs: Runs
 ) -> tuple[list[tuple[Any, int | ProtocolError]], int]:
+    """Pull the fast-path commands of all client buffers into one batch, and add their runs to ``runs``.
+
+    Returns:
+        The connections that need more work, each with BATCH_FULL, COMMAND, ASIDE or its ProtocolError. Then
+        the bytes that all buffers have received since they were last taken.
+    Cost: about 100 ns a client besides its operations.
+    """
     others: list[tuple[Any, int | ProtocolError]] = []
     received = 0
     for lane in lanes:

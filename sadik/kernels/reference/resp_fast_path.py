@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sadik.kernels.buffers import Buffer
 from sadik.kernels.reference.batch import (
@@ -127,7 +127,9 @@ ROWS = {
     "set nx": Row(4, 1, 1, CLAIM, "claimed"),
 }
 FORMS = tuple(ROWS)
-FAST_PATH = tuple(form.split()[0] for form in FORMS)
+FAST_PATH: Final[tuple[str, ...]] = tuple(form.split()[0] for form in FORMS)
+"""Names of the fast-path commands, in the order of their numbers in ``Batch.commands``.
+SET has a second number, for its form with NX."""
 
 
 class Plain(NamedTuple):
@@ -241,7 +243,7 @@ def add_fast(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | 
             # A value belongs to the write; an empty one stands behind the name too.
             payload = (start + len(name), len(value)) if kind & WRITES else (0, 0)
             ttl_ms = command.ttl_ms if kind in (SET, CLAIM) else -1
-            batch.record(kind, bytes(16), (start, len(name)), payload, ttl_ms, first | number)
+            batch._record(kind, bytes(16), (start, len(name)), payload, ttl_ms, first | number)
             first = 0
         batch.used = used
     return True
@@ -251,11 +253,12 @@ def check_prefix(batch: Batch, prefix: bytes) -> None:
     """Raise unless the batch can take fast-path commands with this bucket prefix."""
     if not 2 <= len(prefix) <= 256 or prefix[0] != len(prefix) - 1:
         raise ValueError("prefix is not a bucket after its length")
-    if batch.linked:
+    if batch._linked:
         raise ValueError("the batch is linked: nothing can join it")
 
 
 def add_command(batch: Batch, prefix: bytes, arguments: list[bytes]) -> bool:
+    """Add a command as ``Parser.pull`` does; False if it is no fast-path command, or does not fit."""
     check_prefix(batch, prefix)
     command = fast_command(arguments)
     return command is not None and bool(add_fast(batch, prefix, 2**31 - 1, command))
@@ -271,8 +274,8 @@ def replies_to(
     batch: Batch, first: int, stop: int, resp3: bool, now_ms: int
 ) -> list[tuple[str, bytes]] | None:
     """Names of the commands of a run and the replies to them, or None where one has none here."""
-    batch.check()
-    batch.check_stretch(first, stop)
+    batch._check()
+    batch._check_stretch(first, stop)
     replies = []
     while first < stop:
         number = item(batch.commands, "i", first) & 255
@@ -403,6 +406,15 @@ def cut(value: bytes, first: int, last: int) -> bytes:
 
 
 def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0) -> bytes:
+    """Replies to the commands of operations ``first`` <= i < ``stop``.
+
+    A command of which only a part lies there is answered as if it had only these keys.
+
+    Raises:
+        ValueError: An operation was not done: its status is neither OK nor NOTHING. Or a value is out of
+            bounds.
+    Cost: about 15 ns an operation of 100 bytes, 250 ns a call.
+    """
     replies = replies_to(batch, first, stop, resp3, now_ms)
     if replies is None:
         raise ValueError("an operation was not done")
@@ -410,7 +422,11 @@ def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0
 
 
 def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, list[bytes]]]:
-    batch.check_stretch(first, stop)
+    """Turn operations back into commands: (first operation, stop, arguments) for each.
+
+    A partial command is cut as by ``encode_run``. A SET gives its time to live in milliseconds.
+    """
+    batch._check_stretch(first, stop)
     found = []
     while first < stop:
         behind = command_stop(batch, first, stop)
@@ -453,29 +469,36 @@ def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, lis
 
 
 def bulk(value: Buffer) -> bytes:
+    """Encode a bulk string."""
     data = bytes(memoryview(value))
     return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
 def array(items: Sequence[Buffer]) -> bytes:
+    """Encode an array of items that are encoded already."""
     return b"*%d\r\n" % len(items) + b"".join(items)
 
 
 def bulk_array(items: list[bytes]) -> bytes:
+    """An array of bulk strings."""
     return array([bulk(item) for item in items])
 
 
 def int_reply(number: int) -> bytes:
+    """The reply of an int64."""
     return b":%b\r\n" % decimal(number)
 
 
 def decimal(number: int) -> bytes:
+    """The digits of an int64."""
     return b"%d" % number
 
 
 def stream_id(time_ms: int, sequence: int) -> bytes:
+    """The text of a stream's id. Both parts are uint64."""
     return b"%d-%d" % (time_ms, sequence)
 
 
 def stream_name(time_ms: int, sequence: int, mark: int) -> bytes:
+    """The name of a stream's entry: the two parts of its id and a uint32, all big-endian."""
     return time_ms.to_bytes(8, "big") + sequence.to_bytes(8, "big") + mark.to_bytes(4, "big")

@@ -1,28 +1,54 @@
-"""The reference kernel ``segment``. It packs records with ``struct``, and computes CRC-32C byte by byte."""
+"""The records of the log engine's segments: encodes, checks, scans and copies them in buffers.
+
+``docs/inside/segment-format.md`` gives the bytes. A record has a sequence number, a 16-byte digest, a space
+(u32), flags (u8), a name and a value. Its header has a CRC of its own, so the key of a damaged value is still
+known. That CRC also covers the segment's random salt and the record's offset. So neither a user's value nor a
+record copied from elsewhere can pass for a record.
+
+An *entry* is one record as an index lists it, 40 bytes little-endian: digest, sequence number u64, offset
+u32, length u32 (of the whole record), space u32, flags u8, three zero bytes.
+
+The reference packs records with ``struct``, and computes CRC-32C byte by byte.
+"""
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import Buffer
 
-PATHS = ("plain",)
-RECORD_HEADER_BYTES = 48
-INDEX_ENTRY_BYTES = 40
-SEQ_MAX = (1 << 48) - 1
-FLAG_REMOVED = 1
-FLAG_DEAD = 2
-FLAG_SYSTEM = 4
-FLAG_STEP = 8
-FLAG_UNREADABLE = 16
-FLAG_MARK = 64
-FLAG_FOOTER = 128
-END = 0
-MORE = 1
-BROKEN = 2
+__all__ = [
+    "BROKEN", "END", "FLAG_DEAD", "FLAG_FOOTER", "FLAG_MARK", "FLAG_REMOVED", "FLAG_STEP", "FLAG_SYSTEM",
+    "FLAG_UNREADABLE", "INDEX_ENTRY_BYTES", "MORE", "PATHS", "RECORD_HEADER_BYTES", "SEQ_MAX", "Codec",
+    "Record", "Scan", "crc32c", "use_path",
+]  # fmt: skip
+
+PATHS: Final[tuple[str, ...]] = ("plain",)
+"""Ways to compute a CRC that this processor has, the best first."""
+RECORD_HEADER_BYTES: Final = 48
+INDEX_ENTRY_BYTES: Final = 40
+SEQ_MAX: Final = (1 << 48) - 1
+"""Greatest sequence number, 2**48 - 1; the least is 1."""
+FLAG_REMOVED: Final = 1
+"""The record removes its key. It is the engine's tombstone, and its value is empty."""
+FLAG_DEAD: Final = 2
+"""The caller has marked the value as only tombstones. The record is kept, but not counted as a key."""
+FLAG_SYSTEM: Final = 4
+"""The engine's own small table (``Engine.system_put``); not part of the keydir."""
+FLAG_STEP: Final = 8
+"""The record is part of a step (``Engine.write_step``). Reads of the keydir do not show this flag."""
+FLAG_UNREADABLE: Final = 16
+"""The record's header is valid, but its body is damaged. Only entries have this flag."""
+FLAG_MARK: Final = 64
+"""The record states up to which offset the file is durable. It never becomes an entry."""
+FLAG_FOOTER: Final = 128
+"""Last record of a sealed segment; never an entry."""
+END: Final = 0
+MORE: Final = 1
+BROKEN: Final = 2
 
 NAME_BYTES_MAX = 65793
 VALUE_BYTES_MAX = (1 << 30) - 1
@@ -34,6 +60,21 @@ _ENTRY = struct.Struct("<16sQIIIB3x")
 
 
 class Scan(NamedTuple):
+    """Records that follow one another without a gap.
+
+    Attributes:
+        entries: Of all but marks and footers, in file order; of records with a bad body too, flagged
+            ``FLAG_UNREADABLE``.
+        stop: Offset behind the last record.
+        reason: ``END``: all was read. ``MORE``: give at least ``need`` bytes from ``stop`` on. ``BROKEN``: no
+            sound header at ``stop``.
+        durable: Greatest durable offset that a mark states, 0 when there is no mark.
+        footer: Offset of the footer, -1 when there is none.
+        seq_first: Sequence number of the first record, 0 when there is no record.
+        seq_next: One more than that of the last record; that of the last one itself when it is a mark or
+            footer.
+    """
+
     entries: bytes
     stop: int
     reason: int
@@ -45,6 +86,8 @@ class Scan(NamedTuple):
 
 
 class Record(NamedTuple):
+    """One record, decoded."""
+
     seq: int
     digest: bytes
     space: int
@@ -83,11 +126,16 @@ _TABLE = _table()
 
 
 def use_path(name: str) -> None:
+    """Compute CRCs of this module by one of ``PATHS``; for tests. ValueError when it is not there."""
     if name not in PATHS:
         raise ValueError(f"there is no path {name!r} here")
 
 
 def crc32c(data: Buffer, seed: int = 0) -> int:
+    """CRC-32C (Castagnoli) of ``data``, continuing from ``seed``, the CRC of what came before.
+
+    Cost: about 8 bytes a nanosecond with the processor's instruction, 1 without.
+    """
     state = ~seed & 0xFFFFFFFF
     for byte in bytes(data):
         state = _TABLE[(state ^ byte) & 0xFF] ^ (state >> 8)
@@ -122,10 +170,12 @@ def _acquired(source: Buffer, need: int, name: str) -> bytes:
 
 
 class Codec:
-    def __init__(self, salt: Buffer) -> None:
-        self.salt = _acquired(salt, 16, "salt")[:16]
+    """Reads and writes the records of one segment, known by its salt of 16 bytes (more are ignored)."""
 
-    def header_at(self, data: bytes, base: int, offset: int) -> Header | None:
+    def __init__(self, salt: Buffer) -> None:
+        self._salt = _acquired(salt, 16, "salt")[:16]
+
+    def _header_at(self, data: bytes, base: int, offset: int) -> Header | None:
         """The header at an offset, None when the bytes there are not one."""
         head = data[offset - base : offset - base + RECORD_HEADER_BYTES]
         if len(head) < RECORD_HEADER_BYTES:
@@ -134,15 +184,15 @@ class Codec:
         covered = head[_CHECKS.size :]
         body_crc, value_length, seq, digest, space, name_flags = _HEADER.unpack(covered)
         name_length, flags = name_flags & 0xFFFFFF, name_flags >> 24
-        if mark != self.salt[12:] or crc != crc32c(self.salt + offset.to_bytes(8, "little") + covered):
+        if mark != self._salt[12:] or crc != crc32c(self._salt + offset.to_bytes(8, "little") + covered):
             return None
         if not 1 <= seq <= SEQ_MAX or value_length > VALUE_BYTES_MAX or name_length > NAME_BYTES_MAX:
             return None
         return Header(body_crc, value_length, seq, digest, space, name_length, flags)
 
     def _seal(self, offset: int, covered: bytes) -> bytes:
-        crc = crc32c(self.salt + offset.to_bytes(8, "little") + covered)
-        return _CHECKS.pack(self.salt[12:], crc) + covered
+        crc = crc32c(self._salt + offset.to_bytes(8, "little") + covered)
+        return _CHECKS.pack(self._salt[12:], crc) + covered
 
     def _record(
         self, offset: int, seq: int, digest: bytes, name: bytes, value: bytes, space: int, flags: int
@@ -161,6 +211,13 @@ class Codec:
         space: int = 0,
         flags: int = 0,
     ) -> bytes:
+        """One record for ``offset``.
+
+        Raises:
+            ValueError: A length or the sequence number is out of range.
+            OverflowError: The record would reach beyond 4 GiB, or a number does not fit its field.
+        Cost: about 0.15 us and 0.2 us per KiB.
+        """
         _number(offset, 64), _number(seq, 64), _number(space, 32), _number(flags, 8)
         _check_lengths(digest, name, value)
         _check_place(offset, seq, 1, RECORD_HEADER_BYTES + len(bytes(name)) + len(bytes(value)))
@@ -174,6 +231,9 @@ class Codec:
         space: int = 0,
         flags: int = 0,
     ) -> bytes:
+        """Records of (digest, name, value) one after another, with rising sequence numbers. Raises as
+        ``encode``; TypeError unless all are bytes.
+        """
         _number(offset, 64), _number(seq, 64), _number(space, 32), _number(flags, 8)
         rows = list(items)
         for row in rows:
@@ -206,6 +266,14 @@ class Codec:
         flags: Buffer,
         step: bool = False,
     ) -> bytes:
+        """Records of the operations whose value is not empty, with rising sequence numbers; arguments as
+        ``Engine.write_batch``. With ``step`` each record gets ``FLAG_STEP``.
+
+        Raises:
+            ValueError: An array is short, a slice lies outside of its buffer, a flag is not the caller's, or
+                as ``encode``.
+        Cost: about 50 ns an operation of 100 bytes.
+        """
         _number(offset, 64), _number(seq, 64)
         if not 0 <= count <= 1 << 40:
             raise ValueError(f"count {count} is not a batch size")
@@ -244,6 +312,16 @@ class Codec:
         return out
 
     def scan(self, data: Buffer, base: int, end: int) -> Scan:
+        """Read records from the start of ``data``, which lies at offset ``base`` of a segment whose records
+        end at ``end``.
+
+        Every check is made, the body's too. A sound header whose body reaches beyond ``end`` is an unreadable
+        record to the end.
+
+        Raises:
+            ValueError: ``data`` reaches beyond ``end``, or ``end`` beyond 4 GiB.
+        Cost: about 40 ns a record of 160 bytes.
+        """
         seen = bytes(data)
         _number(base, 64), _number(end, 64)
         if end > 1 << 32 or base >= 1 << 32 or base + len(seen) > end:
@@ -259,7 +337,7 @@ class Codec:
                     (BROKEN, 0) if end - stop < RECORD_HEADER_BYTES else (MORE, RECORD_HEADER_BYTES)
                 )
                 break
-            header = self.header_at(seen, base, stop)
+            header = self._header_at(seen, base, stop)
             if header is None:
                 reason = BROKEN
                 break
@@ -285,21 +363,32 @@ class Codec:
         return Scan(b"".join(entries), stop, reason, need, durable, footer, seq_first, seq_next)
 
     def find(self, data: Buffer, base: int, start: int) -> int:
+        """Offset of the first sound record header at or behind ``start`` that lies whole in ``data``, -1 when
+        there is none.
+
+        Cost: a search for one byte of the salt, about 0.1 ns a byte in ordinary data; 10 ns a byte at worst.
+        """
         seen = bytes(data)
         _number(base, 64), _number(start, 64)
         if not base <= start <= base + len(seen):
             raise ValueError("start is outside of the data")
         for offset in range(start, base + len(seen) - RECORD_HEADER_BYTES + 1):
-            if self.header_at(seen, base, offset) is not None:
+            if self._header_at(seen, base, offset) is not None:
                 return offset
         return -1
 
     def decode(self, data: Buffer, base: int, offset: int) -> Record:
+        """The record at ``offset``.
+
+        Raises:
+            CorruptRecord: It is not one, or fails a check.
+            ValueError: ``offset`` is outside of the data.
+        """
         seen = bytes(data)
         _number(base, 64), _number(offset, 64)
         if not base <= offset <= base + len(seen):
             raise ValueError("offset is outside of the data")
-        header = self.header_at(seen, base, offset)
+        header = self._header_at(seen, base, offset)
         if header is None:
             raise CorruptRecord("no record there")
         start = offset - base + RECORD_HEADER_BYTES
@@ -312,6 +401,17 @@ class Codec:
     def recode(
         self, source: Codec, data: Buffer, base: int, entries: Buffer, mask: Buffer, offset: int
     ) -> tuple[bytes, int, int, int]:
+        """Copy records of another segment to ``offset`` of this one. Sequence numbers and bodies stay.
+
+        Args:
+            data: The source's bytes at ``base``, as given to ``scan``; ``entries`` what it found.
+            mask: A byte for each entry; not zero means copy.
+        Returns:
+            The records, how many, their smallest and greatest sequence numbers (``SEQ_MAX`` and 0 when none).
+        Raises:
+            CorruptRecord: The data no longer has a sound header there.
+            ValueError: An entry lies outside of the data.
+        """
         seen, lines = bytes(data), bytes(entries)
         _number(base, 64), _number(offset, 64)
         count = len(lines) // INDEX_ENTRY_BYTES
@@ -324,7 +424,7 @@ class Codec:
         out = b""
         numbers = []
         for _, _, at, length, _, _ in chosen:
-            header = source.header_at(seen, base, at)
+            header = source._header_at(seen, base, at)
             if header is None or header.length != length:
                 raise CorruptRecord("the record fails its check")
             record = seen[at - base : at - base + length]

@@ -1,6 +1,6 @@
 """Encodes the head that gives a hash field its TTL, for ``Record.expire_field``.
 
-``kernels/native/typed.pyi`` has the rules by which these sets are read.
+``kernels/reference/typed.py`` has the rules by which these sets are read.
 
 This module is compiled (``field_heads.pxd``).
 """
@@ -15,7 +15,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
 _METADATA: Final = struct.Struct("<QQ?")
-"""The metadata of a field's head: two stamps (floor and reach, see ``typed.pyi``), and a flag for a value."""
+"""The metadata of a field's head: two stamps (floor and reach, see ``typed.py``), and a flag for a value."""
 
 
 def first_stamp(value: versions.Value) -> int | None:
