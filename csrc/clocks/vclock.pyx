@@ -1,4 +1,4 @@
-# Vector clocks as sorted C arrays; contract in sadik/kernels/native/vclock.pyi. Merge and comparison are in clock_walk.pxd.
+# Vector clocks as sorted C arrays; contract in sadik/kernels/reference/vclock.py. Merge and comparison are in clock_walk.pxd.
 #
 # The first 64 bits of an actor decide nearly every comparison, and equal names are mostly the same object, so a merge rarely
 # looks into a string. Pairs hold their names as counted pointers: strs are never part of a cycle, so the class needs

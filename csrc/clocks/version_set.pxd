@@ -1,4 +1,4 @@
-# The bytes of a version set: check once, then walk by fixed offsets. The stub versions.pyi documents every byte.
+# The bytes of a version set: check once, then walk by fixed offsets. sadik/kernels/reference/versions.py documents every byte.
 #
 # Numbers are little-endian and unaligned; `load` and `store` through memcpy compile to one plain move.
 

@@ -1,4 +1,4 @@
-# Version sets on their encoded bytes; contract and byte layout in sadik/kernels/native/versions.pyi.
+# Version sets on their encoded bytes; contract and byte layout in sadik/kernels/reference/versions.py.
 #
 # Every operation counts first and writes once: results are made at their exact size, and an operation that changes
 # nothing gives back the bytes it got.

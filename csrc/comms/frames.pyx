@@ -1,4 +1,4 @@
-# Frames between nodes: messages joined to frames, and cut out of streams. The contract is sadik/kernels/native/frames.pyi.
+# Frames between nodes: messages joined to frames, and cut out of streams. The contract is sadik/kernels/reference/frames.py.
 #
 # A complete frame is parsed in place. An incomplete one is collected in two parts. `lead` takes the frame's header and
 # the head of its first message. A growing bytes object takes the rest, and becomes the payload if the frame has one

@@ -1,5 +1,5 @@
 # Payloads of the data path's messages: operations, version sets, reads and their answers, packed. Contract and bytes in
-# sadik/kernels/native/packets.pyi.
+# sadik/kernels/reference/packets.py.
 #
 # A packet is checked whole before anything of it is used: lengths add up, and each name is that of an address.
 

@@ -1,4 +1,4 @@
-# Collections in memory. Contract in sadik/kernels/native/collection_index.pyi; the order of sorted sets, lists and streams is in ranking.pxd.
+# Collections in memory. Contract in sadik/kernels/reference/collection_index.py; the order of sorted sets, lists and streams is in ranking.pxd.
 #
 # Each element is one allocation, which ends with its name and value. A collection finds its elements in three ways. A
 # hash table has a sorted chain for each value of the leading bits of `low`, so a walk through it is in digest order. An

@@ -1,4 +1,4 @@
-# HyperLogLogs as Redis stores them. Contract in sadik/kernels/native/hyperloglog.pyi.
+# HyperLogLogs as Redis stores them. Contract in sadik/kernels/reference/hyperloglog.py.
 #
 # All functions work on one byte for each register. The dense and the sparse encoding are converted from and to that.
 

@@ -1,6 +1,6 @@
 # Reads version sets with typed values: the totals of counters, and the heads of collections. Inline.
 #
-# The rules are in sadik/kernels/native/typed.pyi. A first pass finds the bottom, the stamp up to which all values are
+# The rules are in sadik/kernels/reference/typed.py. A first pass finds the bottom, the stamp up to which all values are
 # hidden. A second pass reads the values above it.
 
 cimport cython

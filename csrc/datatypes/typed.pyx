@@ -1,4 +1,4 @@
-# Totals that add up and heads of collections, in version sets. Contract in sadik/kernels/native/typed.pyi; the rules themselves are
+# Totals that add up and heads of collections, in version sets. Contract in sadik/kernels/reference/typed.py; the rules themselves are
 # in type_view.pxd.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize

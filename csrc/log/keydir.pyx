@@ -1,4 +1,4 @@
-# The log engine's index. The stub is the contract; keydir_table.pxd says how keys lie in memory, keydir_read.pxd how records
+# The log engine's index. The reference kernel is the contract; keydir_table.pxd says how keys lie in memory, keydir_read.pxd how records
 # are read. One table per partition (the top bits of the digest), each made when its first key comes.
 #
 # Above 600 lines because it is one class: each change of a slot must update the sums of its segment and its space.

@@ -1,4 +1,4 @@
-# Bytes of segments; the stub is the contract, record.h the layout.
+# Bytes of segments; the reference kernel is the contract, record.h the layout.
 
 from cython cimport final
 from cpython.buffer cimport PyBuffer_Release

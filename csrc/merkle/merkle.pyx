@@ -1,4 +1,4 @@
-# Merkle trees of partitions; the contract is sadik/kernels/native/merkle.pyi.
+# Merkle trees of partitions; the contract is sadik/kernels/reference/merkle.py.
 #
 # Leaves are one uint64 array. Inner nodes of all levels lie in one array, the root first, with a stale byte
 # each. A stale node has only stale ancestors: so marking stops at the first stale node, and a refresh finds

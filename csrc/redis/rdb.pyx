@@ -1,4 +1,4 @@
-# The loops over the bytes of Redis' RDB format. Contract in sadik/kernels/native/rdb.pyi.
+# The loops over the bytes of Redis' RDB format. Contract in sadik/kernels/reference/rdb.py.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize

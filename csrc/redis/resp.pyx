@@ -1,4 +1,4 @@
-# The Redis protocol: parser, client buffers, reply encoders. The contract is sadik/kernels/native/resp.pyi.
+# The Redis protocol: parser, client buffers, reply encoders. The contract is sadik/kernels/reference/resp.py.
 #
 # Over 600 lines, because the classes share their fields: a ClientBuffer is a Parser, and Runs answers client buffers.
 # Loops without objects are in resp_text.pxd and resp_run.pxd.

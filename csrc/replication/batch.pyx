@@ -1,5 +1,5 @@
 # The columns of a batch: allocation, growth, the order of operations on one address, and their buckets. The contract is
-# sadik/kernels/native/batch.pyi. Kernels that work on a batch cimport the class.
+# sadik/kernels/reference/batch.py. Kernels that work on a batch cimport the class.
 #
 # Columns are bytearrays, so that engines and tests take them as buffers. Python code could resize one: every kernel calls
 # `check` first, and takes the pointers after it.

@@ -1,5 +1,5 @@
 # Keys in the order of their deadlines: a binary heap of 24 bytes a key. The contract is
-# sadik/kernels/native/deadlines.pyi.
+# sadik/kernels/reference/deadlines.py.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t

@@ -1,5 +1,5 @@
 # Hints that name only a key: computes their digests, finds the new ones of a batch, and encodes them. The contract is
-# sadik/kernels/native/hints.pyi.
+# sadik/kernels/reference/hints.py.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc

@@ -1,4 +1,4 @@
-# Routes the operations of a batch to nodes, and counts their replies. The contract is sadik/kernels/native/quorum.pyi.
+# Routes the operations of a batch to nodes, and counts their replies. The contract is sadik/kernels/reference/quorum.py.
 #
 # Each operation counts its replies for several replica sets: all asked nodes, and the primaries among them. A moving
 # partition adds these two sets for its next replicas. A local quorum adds its voters, and `each` adds every site. An

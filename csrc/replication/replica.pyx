@@ -1,5 +1,5 @@
 # A replica's loops over version sets: reads and writes of a batch, merge of sets from elsewhere, comparison for other nodes'
-# reads. Contract in sadik/kernels/native/replica.pyi.
+# reads. Contract in sadik/kernels/reference/replica.py.
 #
 # Merged sets go into one growing buffer: their sizes are known exactly only once the sets before them are made.
 

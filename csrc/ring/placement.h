@@ -1,4 +1,4 @@
-/* The arithmetic of slots and generations, for digest.pyx. The stub of that kernel has their rules. */
+/* The arithmetic of slots and generations, for digest.pyx. The reference kernel has their rules. */
 
 #include <stdint.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-# The columns of a batch, for kernels that take it whole. Their meaning is in batch.pyi, next to this file.
+# The columns of a batch, for kernels that take it whole. Their meaning is in ../reference/batch.py.
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 

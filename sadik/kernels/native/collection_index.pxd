@@ -1,4 +1,4 @@
-# Collections in memory, for the compiled modules that call them directly. Their contract is collection_index.pyi, next to this file.
+# Collections in memory, for the compiled modules that call them directly. Their contract is ../reference/collection_index.py.
 
 cimport cython
 from cpython.ref cimport PyObject

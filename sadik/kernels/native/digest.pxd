@@ -1,4 +1,4 @@
-# The functions that compiled modules call directly. Their contract is digest.pyi, next to this file.
+# The functions that compiled modules call directly. Their contract is ../reference/digest.py.
 
 cpdef bytes address_name(bucket, key)
 cpdef bytes name_digest(name, bytes buckets=*, hasher=*)

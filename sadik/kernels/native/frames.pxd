@@ -1,4 +1,4 @@
-# The classes that compiled modules use directly. Their contract is frames.pyi, next to this file.
+# The classes that compiled modules use directly. Their contract is ../reference/frames.py.
 
 cimport cython
 from cpython.object cimport PyObject

@@ -1,4 +1,4 @@
-# The function that compiled modules call directly. Its contract is mapping.pyi, next to this file.
+# The function that compiled modules call directly. Its contract is ../reference/mapping.py.
 
 from libc.stdint cimport int64_t
 

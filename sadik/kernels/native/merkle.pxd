@@ -1,4 +1,4 @@
-# The class that compiled modules use directly. Its contract is merkle.pyi, next to this file.
+# The class that compiled modules use directly. Its contract is ../reference/merkle.py.
 
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t

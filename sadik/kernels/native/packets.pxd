@@ -1,4 +1,4 @@
-# The functions that compiled modules use directly. Their contract is packets.pyi, next to this file.
+# The functions that compiled modules use directly. Their contract is ../reference/packets.py.
 
 from libc.stdint cimport uint32_t, uint64_t
 

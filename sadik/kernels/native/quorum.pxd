@@ -1,4 +1,4 @@
-# The classes that compiled modules use directly. Their contract is quorum.pyi, next to this file.
+# The classes that compiled modules use directly. Their contract is ../reference/quorum.py.
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint64_t
 

@@ -1,4 +1,4 @@
-# The functions that compiled modules use directly. Their contract is replica.pyi, next to this file.
+# The functions that compiled modules use directly. Their contract is ../reference/replica.py.
 
 from libc.stdint cimport int64_t, uint32_t
 

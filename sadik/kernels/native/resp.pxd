@@ -1,5 +1,4 @@
-# Parsers and client buffers, for compiled modules that use them directly. Their contract is resp.pyi, next to
-# this file.
+# Parsers and client buffers, for compiled modules that use them directly. Their contract is ../reference/resp.py.
 
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint64_t

@@ -1,4 +1,4 @@
-# The numbers and functions that compiled modules use directly. Their contract is typed.pyi, next to this file.
+# The numbers and functions that compiled modules use directly. Their contract is ../reference/typed.py.
 
 from libc.stdint cimport int64_t, uint64_t
 

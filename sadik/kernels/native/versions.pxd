@@ -1,4 +1,4 @@
-# The functions that compiled modules call directly. Their contract is versions.pyi, next to this file.
+# The functions that compiled modules call directly. Their contract is ../reference/versions.py.
 
 from libc.stdint cimport int64_t, uint64_t
 
