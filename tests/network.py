@@ -10,7 +10,6 @@ import asyncio
 import errno
 import math
 import random
-from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, TypeVar
@@ -28,28 +27,8 @@ from sadik.sim.trace import EventLog
 T = TypeVar("T")
 
 
-class CountingLoop(virtual.VirtualLoop):
-    """A loop in virtual time that counts its tasks, futures, handles and timers in ``made``."""
-
-    def __init__(self) -> None:
-        self.made: Counter[str] = Counter()
-        super().__init__()
-
-    def create_task(self, *args: Any, **named: Any) -> Any:
-        self.made["task"] += 1
-        return super().create_task(*args, **named)
-
-    def create_future(self) -> Any:
-        self.made["future"] += 1
-        return super().create_future()
-
-    def call_soon(self, *args: Any, **named: Any) -> Any:
-        self.made["handle"] += 1
-        return super().call_soon(*args, **named)
-
-    def call_at(self, *args: Any, **named: Any) -> Any:
-        self.made["timer"] += 1
-        return super().call_at(*args, **named)
+class ScriptedLoop(virtual.VirtualLoop):
+    """The event loop of a ``ScriptedNetwork``, in virtual time."""
 
     def schedule(self, process: virtual.Process, when: float, due: Any) -> None:
         """Deliver bytes without latency in the next turn. The simulator waits until all nodes are idle."""
@@ -61,7 +40,7 @@ class CountingLoop(virtual.VirtualLoop):
 
 def run(story: Coroutine[Any, Any, T]) -> T:
     """Run a story in virtual time."""
-    return virtual.run(story, CountingLoop)
+    return virtual.run(story, ScriptedLoop)
 
 
 def in_virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
@@ -91,7 +70,7 @@ class ScriptedNetwork(Network):
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, CountingLoop)
+        assert isinstance(loop, ScriptedLoop)
         super().__init__(loop, _NoWaiting(0), EventLog(loop.time), Weather(bytes_per_s=math.inf, torn=0))
         self.trace.stop()
         self.delay: Callable[[], float] | None = None

@@ -9,13 +9,10 @@ from itertools import count
 from types import MappingProxyType
 from typing import Any
 
-import msgspec
-
 from sadik.api.full_node import FullNode
 from sadik.api.resp.cluster_connection import ClusterConnection
 from sadik.api.resp.server import RespServer
 from sadik.kernels import digest
-from sadik.node.identity import HASH_WITH_SLOTS, IdentityRecord
 from sadik.settings import Address
 from tests.api.resp_harness import decode
 from tests.api.resp_node import FakeTransport
@@ -59,10 +56,6 @@ class SlotCluster(Cluster):
     portless: Collection[str] = ()
     places: Mapping[str, Sequence[str]] = MappingProxyType({})
 
-    def _birth(self, *arguments: Any) -> IdentityRecord | None:
-        record = super()._birth(*arguments)
-        return record and msgspec.structs.replace(record, hash=HASH_WITH_SLOTS)
-
     async def open(self, name: str, **options: Any) -> FullNode:
         node = await super().open(name, **options)
         server = self.lives[name].server = self._serve(self.lives[name])
@@ -101,9 +94,8 @@ async def slot_cluster(
     **options: Any,
 ) -> AsyncIterator[SlotCluster]:
     """A cluster that has its layout and its maps; closed at the end."""
-    made = SlotCluster(nodes, **options)
+    made = SlotCluster(nodes, slots=True, **options)
     made.portless, made.places = portless, places or {}
-    await made.start()
-    await made.calm()
-    yield made
-    await made.close()
+    async with made:
+        await made.calm()
+        yield made

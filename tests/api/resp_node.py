@@ -22,8 +22,10 @@ from sadik.comms.dial import Dial
 from sadik.comms.links import Links
 from sadik.comms.transport import Identity
 from sadik.config import LimitsConfig, LogConfig, NodeConfig, RespConfig, StorageConfig
+from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
 from sadik.errors import StorageFailed
+from sadik.features.access.quotas import Quotas
 from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
 from sadik.node.data.records import Record
@@ -358,7 +360,8 @@ async def start_world(
     )
     node = FullNode.open(config, environment)
     peer = await node.listen()
-    server, address = await start_server(node, config, clock)
+    server = resp_server(node, clock, "n")
+    address = await server.start()
     try:
         node.start(peer=str(peer), resp=str(address), http="")
     except BaseException:
@@ -378,21 +381,20 @@ async def settle(server: RespServer) -> None:
             await asyncio.sleep(0)
 
 
-async def start_server(node: FullNode, config: NodeConfig, clock: HandClock) -> tuple[RespServer, Address]:
-    """The RESP server of a node."""
+def resp_server(node: FullNode, clock: Clock, node_id: str, quotas: Quotas | None = None) -> RespServer:
+    """The RESP server of a node. It does not listen yet."""
     facts = ServerFacts(
-        node_id="n", cluster="c", started_ms=clock.wall_ms(), run_id="0" * 40, data_directory=DIRECTORY
+        node_id=node_id, cluster="c", started_ms=clock.wall_ms(), run_id="0" * 40, data_directory=DIRECTORY
     )
-    instruments = RespInstruments(Registry())
-    server = RespServer(
+    return RespServer(
         node,
-        config,
+        node.config,
         clock=clock,
-        instruments=instruments,
+        instruments=RespInstruments(Registry()),
         facts=facts,
-        logins=logins(config.secret, node, clock),
+        logins=logins(node.config.secret, node, clock),
+        quotas=quotas,
     )
-    return server, await server.start()
 
 
 @asynccontextmanager

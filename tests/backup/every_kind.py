@@ -14,7 +14,7 @@ from sadik.sim.loop import in_steps
 from tests.api.http.exact_nodes import ask
 from tests.cli.virtual import Step, sadik
 from tests.commands.nodes import OK, Caller, Error, Nodes, Words, serving
-from tests.node.cluster import CountingLoop
+from tests.network import ScriptedLoop
 
 KINDS: dict[str, dict[str, Any]] = {
     "plain": {},
@@ -160,7 +160,7 @@ def check_restore_of_every_kind(seed: int) -> None:
     """Back up a filled cluster, restore it into a new one, and compare the replies of the two."""
     rng = random.Random(seed)
     large = rng.choice([name for name, one in KINDS.items() if ("consistent" in one) == (seed % 2 == 0)])
-    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step:
+    with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step:
         with cluster(step, 3, seed) as old:
             keys = {bucket: step(fill(old, rng, bucket, has_large=bucket == large)) for bucket in KINDS}
             step(old.pass_s(0.01))

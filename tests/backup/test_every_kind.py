@@ -23,7 +23,7 @@ from tests.backup.every_kind import (
 from tests.cli.virtual import sadik
 from tests.commands.nodes import OK, Error, Nodes
 from tests.features.keyspace.stories import contents, filled, set_properties
-from tests.node.cluster import CountingLoop
+from tests.network import ScriptedLoop
 
 
 @pytest.mark.sampled
@@ -37,7 +37,7 @@ def test_every_kind_of_record_comes_back_in_each_kind_of_bucket(seed: int) -> No
 def test_a_bucket_that_is_converted_between_two_checkpoints_is_whole() -> None:
     """Its keys move to nodes whose files are held already."""
     keys = [f"key{number}" for number in range(40)]
-    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step:
+    with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step:
         with cluster(step, 5, 1) as old:
             client = step(client_of(old, "n1", "moved"))
             assert step(client.pipeline([["SET", key, key] for key in keys])) == [OK] * len(keys)
@@ -69,7 +69,7 @@ def test_a_backup_from_before_a_conversion_brings_lost_keys_back(first: dict, se
                 [one for one in node.engine.scan(b"", b"\xff" * 16, 9999) if b"empty" not in one.name]
             )
 
-    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step, cluster(step, 4, 1) as nodes:
+    with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step, cluster(step, 4, 1) as nodes:
         client = step(client_of(nodes, "n1", "0"))
         step(set_properties(client, **first))
         before = step(filled(nodes))
@@ -88,7 +88,7 @@ def test_the_backup_of_a_node_that_has_crashed_is_sound(end: str, monkeypatch: p
     Compaction soon rewrites it, unless a backup comes first.
     """
     monkeypatch.setattr(Compactor, "next_job", lambda self, busy: None)
-    with TemporaryDirectory() as directory, in_steps(CountingLoop) as step, cluster(step, 1, 1) as nodes:
+    with TemporaryDirectory() as directory, in_steps(ScriptedLoop) as step, cluster(step, 1, 1) as nodes:
         for life in range(3):
             writes = [["SET", f"{life} {number}", "v" * 500] for number in range(20)]
             assert step(step(client_of(nodes, "n1", "0")).pipeline(writes)) == [OK] * 20

@@ -9,10 +9,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sadik.config import ClusterConfig, LimitsConfig, NodeConfig, RespConfig
-from sadik.node import identity as births
+from sadik.config import ClusterConfig, LimitsConfig, RespConfig
 from sadik.node.data.items import digest_in_bucket
-from sadik.sim.outside import NodeClock, SeededEntropy
 from tests.api.resp_harness import encode_words
 from tests.api.resp_node import command
 from tests.features.consistent.stories import at_rest
@@ -186,26 +184,13 @@ class Nodes(Cluster):
     """
 
     def __init__(self, count: int, bucket: str, seed: int = 1) -> None:
-        super().__init__(count, engine="log", seed=seed)
+        super().__init__(count, engine="log", seed=seed, slots=True)
         self.is_exact = bucket == "exact"
         peers = ClusterConfig(exchange_interval_ms=0)
         self.configs = {
             name: replace(config, resp=RespConfig(), limits=LimitsConfig(), peers=peers)
             for name, config in self.configs.items()
         }
-
-    def _birth(self, config: NodeConfig, clock: NodeClock, entropy: SeededEntropy) -> Any:
-        if self._founder is not None:
-            return super()._birth(config, clock, entropy)
-        return births.found(
-            cluster=config.cluster,
-            node_id=config.member,
-            partitions=config.partitions,
-            engine=config.storage.engine,
-            clock=clock,
-            entropy=entropy,
-            slots=True,
-        )
 
     def digest(self, key: bytes, bucket: bytes = BUCKET) -> bytes:
         """The digest of a key, which begins with its slot."""
@@ -233,10 +218,9 @@ class Nodes(Cluster):
         await self.isolate(name)
         await self._take_over()
 
-    async def kill(self, name: str) -> None:
-        """Kill a node, and wait until the others serve without it."""
-        self.crash(name)
-        await self.wait_until(self.is_agreed, f"{name} is missed")
+    async def kill(self, *names: str) -> None:
+        """Kill nodes, and wait until the others serve without them."""
+        await super().kill(*names)
         await self._take_over()
 
     async def _take_over(self) -> None:
@@ -270,14 +254,12 @@ class Nodes(Cluster):
 @asynccontextmanager
 async def serving(count: int, bucket: str, seed: int = 1) -> AsyncIterator[Nodes]:
     """Nodes whose database 0 is one of the ``BUCKETS``."""
-    nodes = Nodes(count, bucket, seed)
-    await nodes.start()
-    if nodes.is_exact:
-        reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"consistent": true}')
-        assert not isinstance(reply, Error), reply
-    await nodes.rest()
-    yield nodes
-    await nodes.close()
+    async with Nodes(count, bucket, seed) as nodes:
+        if nodes.is_exact:
+            reply = await nodes.caller("n1")("SADIK.BUCKET", "SET", '{"consistent": true}')
+            assert not isinstance(reply, Error), reply
+        await nodes.rest()
+        yield nodes
 
 
 async def done(caller: Caller, commands: Sequence[Words]) -> list[Any]:

@@ -17,12 +17,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mappin
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 from sadik.api.full_node import FullNode
-from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
-from sadik.commands.instruments import RespInstruments
 from sadik.commands.sibling_values import SiblingValues
 from sadik.config import ClusterConfig, LimitsConfig, LogConfig, NodeConfig, StorageConfig
 from sadik.errors import CorruptRecord, SadikError
@@ -37,6 +35,7 @@ from sadik.kernels import digest, replica, versions
 from sadik.metrics.registry import Registry
 from sadik.node import identity as births
 from sadik.node.data.records import Record
+from sadik.node.embedded import EmbeddedNode
 from sadik.node.environment import Environment, open_engine, open_hint_engine
 from sadik.node.identity import IdentityRecord
 from sadik.node.quorums.options import ANY_ORDER, RequestOptions
@@ -47,9 +46,8 @@ from sadik.sim.node import HINT_TABLES
 from sadik.sim.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWorker
 from sadik.storage.engine import Engine
 from sadik.storage.memory_engine import MemoryEngine
-from tests.api.login_parts import logins
-from tests.api.resp_node import Client
-from tests.network import CountingLoop, ScriptedNetwork, SimulatedLinks
+from tests.api.resp_node import Client, resp_server
+from tests.network import ScriptedNetwork, SimulatedLinks
 from tests.network import run as run
 
 BUCKET = b"0"
@@ -207,18 +205,18 @@ Operation = tuple[int, bytes, bytes]
 
 
 class Cluster:
-    """Nodes by name, in one loop.
+    """Nodes by name, in one loop. ``async with`` forms the cluster, and closes it unless the block fails.
 
     Args:
         spares: Number of nodes, the last ones, that are members but not in the layout.
         has_limits: Whether limits of users and buckets apply.
+        slots: Whether keys are placed by their Redis Cluster slots.
+        node_class: ``EmbeddedNode`` gives nodes without features.
 
     Attributes:
         lives: The nodes that run.
         disks: Disks of all nodes that ever ran.
     """
-
-    node_class: Any = FullNode
 
     def __init__(
         self,
@@ -235,13 +233,15 @@ class Cluster:
         spares: int = 0,
         secret: bytes | None = None,
         has_limits: bool = False,
+        slots: bool = False,
+        node_class: Any = FullNode,
     ) -> None:
+        self._slots = slots
+        self._node_class = node_class
         self._has_limits = has_limits
         self._spares = spares
         self.names = [f"n{number + 1}" for number in range(count)]
         self.loop = asyncio.get_running_loop()
-        assert isinstance(self.loop, CountingLoop)
-        self.made = self.loop.made
         self.network = ScriptedNetwork()
         self.lives: dict[str, Life] = {}
         self.disks: dict[str, SimFiles] = {}
@@ -290,6 +290,14 @@ class Cluster:
 
     # Life and death.
 
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, failure: type[BaseException] | None, *_: object) -> None:
+        if failure is None:
+            await self.close()
+
     async def start(self) -> None:
         """Found the cluster, let the others join, and commit a layout of all."""
         self.loop.set_exception_handler(lambda _, context: self.failures.append(context))
@@ -303,6 +311,9 @@ class Cluster:
         await self.wait_until(self.is_settled, "all have the layout")
 
     async def _add_nodes(self, first: Any, names: Sequence[str]) -> None:
+        if self._node_class is EmbeddedNode:
+            await first.add_nodes(*names)
+            return
         for name in names:
             document = await first.administration.stage({"action": "join", "node": name})
         await first.administration.commit(document["version"], force=False)
@@ -336,7 +347,7 @@ class Cluster:
             ),
             registry=Registry(),
         )
-        node = self.node_class.open(config, environment, (self._birth(config, clock, entropy), {}))
+        node = self._node_class.open(config, environment, (self._birth(config, clock, entropy), {}))
         if self._founder is None:
             self._founder = node.identity
         self.lives[name] = Life(node, mortal, disk, clock, worker)
@@ -363,7 +374,8 @@ class Cluster:
             engine=config.storage.engine,
             clock=clock,
             entropy=entropy,
-            features=self.node_class.FEATURES,
+            slots=self._slots,
+            features=self._node_class.FEATURES,
         )
         if self._founder is None:
             return record
@@ -375,7 +387,7 @@ class Cluster:
             hash=self._founder.hash,
             wanted_cluster=None,
             wanted_partitions=None,
-            features=self.node_class.FEATURES,
+            features=self._node_class.FEATURES,
         )
 
     def crash(self, name: str) -> SimFiles:
@@ -387,6 +399,12 @@ class Cluster:
         # What is left of it only frees its tasks: neither disk nor network hear of that.
         self._dying.append(self.loop.create_task(_bury(life)))
         return life.disk
+
+    async def kill(self, *names: str) -> None:
+        """Crash nodes, and wait until the others have noticed."""
+        for name in names:
+            self.crash(name)
+        await self.wait_until(self.is_agreed, "the crashes are detected")
 
     async def restart(
         self, name: str, *, files: SimFiles | None = None, offset_ms: int = 0, agreed: bool = True
@@ -476,9 +494,8 @@ class Cluster:
 
     def is_settled(self) -> bool:
         """Whether, besides, no data moves between nodes any more."""
-        return self.is_agreed() and all(
-            life.node.members.state.layout.is_settled for life in self.lives.values()
-        )
+        layouts = (life.node.members.state.layout for life in self.lives.values())
+        return all(layout.is_settled for layout in layouts) and self.is_agreed()
 
     def is_passed_over(self, name: str) -> bool:
         """Whether any live node passes over a node."""
@@ -713,25 +730,10 @@ class Cluster:
         return server
 
     def _serve(self, life: Life) -> RespServer:
-        facts = ServerFacts(
-            node_id=life.node.identity.node_id,
-            cluster=life.node.identity.cluster,
-            started_ms=life.clock.wall_ms(),
-            run_id="0" * 40,
-            data_directory=DIRECTORY,
-        )
         if self._has_limits:
             life.quotas = Quotas(life.node, life.node.users, Registry())
             life.quotas.start()
-        return RespServer(
-            life.node,
-            life.node.config,
-            clock=life.clock,
-            instruments=RespInstruments(Registry()),
-            facts=facts,
-            logins=logins(life.node.config.secret, life.node, life.clock),
-            quotas=life.quotas,
-        )
+        return resp_server(life.node, life.clock, life.node.identity.node_id, life.quotas)
 
     async def settle(self) -> None:
         """Heal everything, and let hints and one exchange make all equal."""
@@ -943,13 +945,8 @@ async def _bury(life: Life) -> None:
         await life.node.close()
 
 
-@asynccontextmanager
-async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
-    """A cluster that has its layout; closed at the end."""
-    made = Cluster(count, **options)
-    await made.start()
-    yield made
-    await made.close()
+cluster = Cluster
+core_cluster = partial(Cluster, node_class=EmbeddedNode)
 
 
 def replace_steps(coordinator: Any, **steps: Any) -> Callable[[], None]:

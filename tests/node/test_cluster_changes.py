@@ -57,8 +57,7 @@ def test_hints_go_to_who_holds_their_keys_now() -> None:
             owned = [key for key in (b"%d" % n for n in range(400)) if one.preference(key, ONE)[0] == "n2"]
             keeper = next(it for key in owned if (it := one.preference(key, ONE)[1]) != "n1")
             keys = [key for key in owned if one.preference(key, ONE)[1] == keeper]
-            one.crash("n2")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n2")
             replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE))
             assert all(reply.ok for reply in replies)
             one.crash(keeper)
@@ -101,8 +100,7 @@ def test_what_is_deleted_after_n_was_lowered_does_not_come_back_from_a_former_re
             assert (await one.get(first, KEY, bucket=ONE)).value is None
             for hours in (7, 8):
                 await one.collect(hours)
-            one.crash(second)
-            await one.wait_until(one.is_agreed)
+            await one.kill(second)
             assert (await one.get(first, KEY, bucket=ONE)).value is None
             await one.pass_s(1)
             assert one.values(first, KEY, ONE) == []

@@ -7,19 +7,46 @@ everything is per batch: counted here on the loop itself.
 from __future__ import annotations
 
 from collections import Counter
+from typing import Any
 
+from sadik.sim.loop import run
 from tests.api.resp_node import OK, bulk, command
-from tests.node.cluster import GET, SET, Cluster, cluster, run
+from tests.network import ScriptedLoop
+from tests.node.cluster import GET, SET, Cluster, cluster
 
 OPERATIONS = 10_000
 SMALL = 1_000
+
+
+class CountingLoop(ScriptedLoop):
+    """A loop in virtual time that counts its tasks, futures, handles and timers in ``made``."""
+
+    def __init__(self) -> None:
+        self.made: Counter[str] = Counter()
+        super().__init__()
+
+    def create_task(self, *args: Any, **named: Any) -> Any:
+        self.made["task"] += 1
+        return super().create_task(*args, **named)
+
+    def create_future(self) -> Any:
+        self.made["future"] += 1
+        return super().create_future()
+
+    def call_soon(self, *args: Any, **named: Any) -> Any:
+        self.made["handle"] += 1
+        return super().call_soon(*args, **named)
+
+    def call_at(self, *args: Any, **named: Any) -> Any:
+        self.made["timer"] += 1
+        return super().call_at(*args, **named)
 
 
 async def counted(one: Cluster, stretches: list[bytes], wanted: list[bytes]) -> Counter[str]:
     """What the loop made while one client had its pipeline answered, beyond what an idle cluster makes."""
     client = one.connect("n1")
     await one.pass_s(0.2)
-    before, began_s = Counter(one.made), one.loop.time()
+    before, began_s = Counter(one.loop.made), one.loop.time()
     for stretch in stretches:
         client.send(stretch)
     turns = 0
@@ -30,7 +57,7 @@ async def counted(one: Cluster, stretches: list[bytes], wanted: list[bytes]) -> 
     assert bytes(client.transport.received) == b"".join(wanted)
     # Timers of gossip and heartbeats do not go off: no time has passed, or next to none.
     assert one.loop.time() - began_s < 0.05
-    made = Counter(one.made)
+    made = Counter(one.loop.made)
     made.subtract(before)
     made["handle"] -= turns
     return made
@@ -63,7 +90,7 @@ def test_ten_thousand_pipelined_operations_make_no_task_future_timer_or_handle_o
                     assert made["timer"] <= 16, made
                 assert large["handle"] < OPERATIONS // 20, large
 
-    run(story())
+    run(story(), CountingLoop)
 
 
 def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() -> None:
@@ -76,13 +103,13 @@ def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() 
             for kind in (SET, GET):
                 for count in (40, 4000):
                     operations = [(kind, b"key-%d" % number, b"v") for number in range(count)]
-                    before = Counter(one.made)
+                    before = Counter(one.loop.made)
                     request = one.submit("n1", operations)
                     turns = 0
                     while not request.done or len(one.node("n1").batches):
                         await one.turns(1)
                         turns += 1
-                    after = Counter(one.made)
+                    after = Counter(one.loop.made)
                     after.subtract(before)
                     after["handle"] -= turns
                     made[kind, count] = after
@@ -91,7 +118,7 @@ def test_coordinating_a_batch_costs_handles_by_frame_and_nothing_by_operation() 
                 assert made[kind, 4000]["handle"] <= made[kind, 40]["handle"] + 8, made
                 assert made[kind, 4000]["handle"] < 40, made
 
-    run(story())
+    run(story(), CountingLoop)
 
 
 def test_operations_that_go_five_ways_still_cost_by_batch_and_node() -> None:
@@ -102,19 +129,19 @@ def test_operations_that_go_five_ways_still_cost_by_batch_and_node() -> None:
             await one.pass_s(0.2)
             for kind in (SET, GET):
                 operations = [(kind, b"key-%d" % number, b"v") for number in range(4000)]
-                before = Counter(one.made)
+                before = Counter(one.loop.made)
                 request = one.submit("n1", operations)
                 turns = 0
                 while not request.done:
                     await one.turns(1)
                     turns += 1
-                made = Counter(one.made)
+                made = Counter(one.loop.made)
                 made.subtract(before)
                 assert made["task"] == made["future"] == 0, made
                 assert made["timer"] == 0, made
                 assert made["handle"] - turns < 200, made
 
-    run(story())
+    run(story(), CountingLoop)
 
 
 def test_a_flight_leaves_nothing_behind() -> None:
@@ -134,4 +161,4 @@ def test_a_flight_leaves_nothing_behind() -> None:
                 assert flights.bytes_held == 0
                 assert not flights.quorums.asked
 
-    run(story())
+    run(story(), CountingLoop)

@@ -165,8 +165,7 @@ def test_hints_are_delivered_to_a_node_whose_syncs_take_long() -> None:
     async def story() -> None:
         async with cluster(5, engine="log") as one:
             order = one.preference(KEY)
-            one.crash(order[0])
-            await one.wait_until(one.is_agreed)
+            await one.kill(order[0])
             assert (await one.set(order[1], KEY, b"v")).ok
             await one.restart(order[0], agreed=False)
             one.lives[order[0]].worker.delay_s = 6.0

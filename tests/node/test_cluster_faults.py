@@ -118,8 +118,7 @@ def test_a_lost_hint_store_is_made_good_by_the_exchange() -> None:
 
     async def story() -> None:
         async with cluster(3, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             keys = [b"key-%d" % number for number in range(100)]
             assert all(
                 reply.ok for reply in await one.answer(one.submit("n1", [(SET, k, b"v") for k in keys]))

@@ -54,8 +54,7 @@ def test_where_no_fallback_exists_a_hint_is_the_key_alone_however_often_it_is_wr
 
     async def story() -> None:
         async with cluster(3, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             for number in range(20):
                 await one.set("n1", b"k", b"%d" % number)
             assert one.hints("n1") == {"n3": 1}
@@ -73,8 +72,7 @@ def test_hints_outlive_the_node_that_keeps_them() -> None:
 
     async def story() -> None:
         async with cluster(3, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             await one.answer(one.submit("n1", writes(b"v")))
             one.crash("n1")
             await one.restart("n1")
@@ -118,8 +116,7 @@ def test_a_fallback_keeps_the_whole_set_apart_from_its_own_data() -> None:
         async with cluster(5) as one:
             key = b"k"
             first, _, third, stand_in, _ = one.preference(key)
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             assert (await one.set(first, key, b"v")).ok
             await one.wait_until(lambda: bool(one.kept(stand_in, key)))
             assert payloads(one.kept(stand_in, key)) == [b"v"]
@@ -142,8 +139,7 @@ def test_a_hint_does_not_hide_that_the_record_beside_it_is_unreadable() -> None:
     async def story() -> None:
         async with cluster(5) as one:
             (first, second, down), (stand_in, _) = fallbacks(one, b"k")
-            one.crash(down)
-            await one.wait_until(one.is_agreed)
+            await one.kill(down)
             assert (await one.set(first, b"k", b"v", w=3)).ok
             one.engines[stand_in].spoil(one.digest(b"k"))
             for reader in (first, stand_in):
@@ -166,8 +162,7 @@ def test_pw_is_not_met_by_fallbacks() -> None:
             key = b"k"
             first, second, third, *_ = one.preference(key)
             one.crash(second)
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             assert (await one.set(first, key, b"sloppy", w=3)).ok
             reply = await one.set(first, key, b"strict", w=1, pw=2)
             assert reply.refused
@@ -267,8 +262,7 @@ def test_hints_that_expire_are_made_good_by_a_comparison_with_their_owner() -> N
 
     async def story() -> None:
         async with cluster(3, peers={"hint_age_ms": 60_000}, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             assert (await one.set("n1", b"k", b"v")).ok
             await one.pass_s(200)
             assert one.node("n1").hints.statistics().expired == 1
@@ -288,8 +282,7 @@ def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() 
 
     async def story() -> None:
         async with cluster(3) as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
 
             def fail(*rest: object) -> int:
                 raise StorageFull("no room for hints")
@@ -315,8 +308,7 @@ def test_a_hint_is_kept_until_its_owner_has_it_on_disk() -> None:
             await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=1))
             await one.pass_s(3)
             owner, stand_in = one.preference(b"k")[:2]
-            one.crash(owner)
-            await one.wait_until(one.is_agreed)
+            await one.kill(owner)
             assert (await one.set(stand_in, b"k", b"v")).ok
             await one.pass_s(10)
             await one.restart(owner)
@@ -351,8 +343,7 @@ def test_an_update_through_fallbacks_sees_what_they_keep() -> None:
 def test_writes_go_on_while_the_hints_are_full_and_the_node_is_refilled_later() -> None:
     async def story() -> None:
         async with cluster(3, engine="log", peers={"hint_bytes_max": 1 << 20}) as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             keys = [b"%d" % number + bytes(8000) for number in range(200)]
             for first in range(0, len(keys), 20):
                 replies = await one.answer(one.submit("n1", writes(b"v", keys[first : first + 20])))
@@ -399,8 +390,7 @@ def test_a_missed_quorum_says_whether_anything_was_done() -> None:
         async with cluster(3) as one:
             # Known to be down: refused, and nothing is left of it.
             one.crash("n2")
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             reply = await one.set("n1", b"refused", b"v")
             assert isinstance(reply.error, QuorumMissed)
             assert reply.refused
@@ -439,8 +429,7 @@ def test_a_primary_that_does_not_answer_is_told_as_a_primary() -> None:
         async with cluster(5, engine="log", storage={"sync": "always"}) as one:
             key = b"k"
             first, second, third, *_ = one.preference(key)
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             one.lives[second].worker.delay_s = 3.0
             reply = await one.set(first, key, b"v", w=2, pw=2, timeout_ms=400)
             assert reply.unknown
@@ -686,8 +675,7 @@ def test_reads_are_answered_beside_an_unreadable_hint_where_hints_cannot_be_writ
     async def story() -> None:
         async with cluster(5) as one:
             (first, second, down), (me, *_) = fallbacks(one, b"k")
-            one.crash(down)
-            await one.wait_until(one.is_agreed)
+            await one.kill(down)
             mine = next(key for key in KEYS if me in one.preference(key)[:3])
             assert (await one.set(first, b"k", b"v", w=3)).ok
             assert payloads(one.kept(me, b"k")) == [b"v"]

@@ -190,8 +190,7 @@ def test_z4_a_tombstone_that_a_fallback_hands_over_late_leaves_the_new_value_alo
             ledger = Ledger()
             first, _, third, stand_in, _ = one.preference(KEY)
             assert (await one.set(first, KEY, b"created", w=3)).ok
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             assert await one.update(first, KEY, lambda record: record.delete()) is None
             await one.wait_until(lambda: bool(one.kept(stand_in, KEY)))
             tombstone = one.kept(stand_in, KEY)
@@ -222,8 +221,7 @@ def test_z4_a_tombstone_is_not_handed_over_once_its_delete_may_be_forgotten() ->
         async with cluster(5, engine="log", limits=limits) as one:
             first, second, third, stand_in, _ = one.preference(KEY)
             assert (await one.set(first, KEY, b"created", w=3)).ok
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             assert await one.update(first, KEY, lambda record: record.delete()) is None
             await one.wait_until(lambda: bool(one.kept(stand_in, KEY)))
             tombstone = one.kept(stand_in, KEY)

@@ -54,8 +54,7 @@ def test_a_failed_sync_of_hints_ends_the_node_all_the_same() -> None:
 
     async def story() -> None:
         async with cluster(3, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             assert (await one.set("n1", b"k", b"v")).ok
             disk = one.lives["n1"].disk
             disk.inject(Fault("sync", errno.EIO, path="*/hints/*"))

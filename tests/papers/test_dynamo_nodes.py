@@ -9,8 +9,7 @@ import pytest
 
 from sadik.errors import QuorumMissed, SadikError
 from tests.network import in_virtual_time, pass_ms
-from tests.node.cluster import payloads
-from tests.node.core_cluster import core_cluster
+from tests.node.cluster import core_cluster, payloads
 
 KEY = b"cart"
 

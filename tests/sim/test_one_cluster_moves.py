@@ -220,8 +220,7 @@ def test_hints_for_a_node_that_was_replaced_go_to_who_has_its_keys() -> None:
 
     async def story() -> None:
         async with cluster(4, spares=1) as one:
-            one.crash("n1")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n1")
             assert (await one.set("n2", KEY, b"v")).ok
             assert not one.no_hints()
             await replace(one, "n2", ("n1", "n4"))

@@ -36,8 +36,7 @@ def test_bucket_becomes_exact_and_plain_again():
             for is_exact in (True, False):
                 assert (await change("full", consistent=is_exact)).get("consistent", False) == is_exact
                 assert (await ask(one, "n3", "GET", "/v1/kv/full/k")).body == b"1"
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             assert "`sadik remove n3`; nothing was done" in await change("full", consistent=True)
             for bucket in ("new", "full"):
                 assert "consistent" not in (await ask(one, "n1", "GET", f"/v1/buckets/{bucket}")).json()

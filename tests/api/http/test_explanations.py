@@ -56,8 +56,7 @@ def test_explanation_follows_the_owner():
             assert "exact" not in found["replicas"][0]
             assert f"{first} unknown" in printed(found)
 
-            one.crash(second)
-            await one.wait_until(one.is_agreed)
+            await one.kill(second)
             found = await explained(one, third)
             assert (found["exact"]["owner"], found["exact"]["ballot"]["node"]) == (None, second)
             assert "strongly consistent: no leader" in printed(found)

@@ -26,8 +26,7 @@ def test_status_hints_and_repair_are_those_of_all_processes() -> None:
         async with cluster(3, engine="log") as one:
             await arrange(one, n1=3)
             serve(one)
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             await fill(one)
             asked = one.node("n1~2")
             status = await whole_node.status(asked.administration, asked.about)

@@ -18,8 +18,7 @@ def test_slots_of_a_node_that_dies_go_to_others_and_come_back() -> None:
             before = await one.client("n1").owners()
             assert [await one.client(name).owners() for name in one.names] == [before] * 5
             assert set(before) == set(one.names)
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             after = await one.client("n1").owners()
             assert {old for old, new in zip(before, after, strict=True) if old != new} == {"n3"}
             assert "n3" not in after

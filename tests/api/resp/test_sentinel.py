@@ -92,10 +92,9 @@ async def sentinels(
     for name, config in one.configs.items():
         own = {"resp": (resp or {}).get(name, config.resp), "advertise": (advertised or {}).get(name)}
         one.configs[name] = replace(config, insecure=True, **own)
-    await one.start()
-    await one.wait_until(lambda: not any(life.node.health.degraded for life in one.lives.values()))
-    yield one
-    await one.close()
+    async with one:
+        await one.wait_until(lambda: not any(life.node.health.degraded for life in one.lives.values()))
+        yield one
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -186,8 +186,7 @@ def test_keys_of_a_dead_process_are_refused_on_a_single_node() -> None:
             await arrange(one, n1=3)
             await one.wait_until(lambda: sum(held(one, "n1").values()) == len(KEYS))
             lost = held(one, "n1")["n1~2"]
-            one.crash("n1~2")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n1~2")
             for kind in (GET, SET):
                 replies = await one.answer(one.submit("n1", [(kind, key, b"v") for key in KEYS]))
                 assert sum(reply.refused for reply in replies) == lost
@@ -204,8 +203,7 @@ def test_two_processes_of_one_node_are_no_quorum() -> None:
         async with cluster(3) as one:
             await arrange(one, n1=4)
             one.crash("n2")
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in KEYS]))
             assert all(reply.refused for reply in replies)
 

@@ -131,12 +131,10 @@ def test_fallbacks_tell_what_they_keep():
             first, second, third, *others = one.preference(b"h")
             await command(one, first, b"HSET", b"h", b"old", b"1")
             one.crash(first)
-            one.crash(second)
-            await one.wait_until(one.is_agreed)
+            await one.kill(second)
             assert await command(one, third, b"HSET", b"h", b"new", b"2") == b":1\r\n"
             assert await members(one, third, b"h") == {b"old": b"1", b"new": b"2"}
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             await command(one, others[0], b"HSET", b"h", b"late", b"3")
             for name in others:
                 assert await members(one, name, b"h") == {b"new": b"2", b"late": b"3"}

@@ -61,8 +61,7 @@ def test_metrics_follow_takeovers_and_the_loss_of_a_majority():
             after = [figures(one, name) for name in ("n1", "n2")]
             assert sum(owned for owned, *_ in after) == 16
             assert sum(it[2] for it in after) - before["n1"][2] - before["n2"][2] >= before["n3"][0] > 0
-            one.crash("n2")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n2")
             assert figures(one, "n1")[:2] == [0, 16]
             # Both nodes come back without their data.
             for name in ("n2", "n3"):

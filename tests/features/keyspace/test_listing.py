@@ -288,8 +288,7 @@ def test_scan_gives_every_key_of_the_cluster_once_from_any_node() -> None:
                         break
                 assert sorted(found) == sorted(keys)
             # Also while a node is down: its partitions are told by others.
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             found, cursor = [], 0
             while True:
                 page = await one.node("n1").listing.page(b"0", cursor, 100)

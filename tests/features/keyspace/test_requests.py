@@ -182,8 +182,7 @@ def test_a_node_that_was_away_learns_of_a_flush_before_its_old_data_is_served_or
     async def story() -> None:
         async with cluster(3, engine="log") as one:
             keys = await write_keys(one, "n1")
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             assert await one.connect("n1").call(b"FLUSHDB") == OK
             # As on a real network, there is a time between "it is up" and "it knows".
             one.delay = lambda: 0.004
@@ -306,8 +305,7 @@ def test_bucket_properties_set_on_one_node_hold_on_all() -> None:
 
     async def story() -> None:
         async with cluster(5, engine="log") as one:
-            one.crash("n5")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n5")
             properties = BucketProperties(n=5, r=1, w=4, lww=True)
             await one.node("n2").bucket_changes.set_properties(b"wide", properties)
 
@@ -354,8 +352,7 @@ def test_hints_of_before_a_flush_bring_nothing_back() -> None:
         for nodes in (3, 5):
             async with cluster(nodes, engine="log") as one:
                 away = one.preference(KEY)[2]
-                one.crash(away)
-                await one.wait_until(one.is_agreed)
+                await one.kill(away)
                 entry = one.preference(KEY)[0]
                 assert (await one.set(entry, KEY, b"flushed")).ok
                 await one.node(entry).bucket_changes.flush([b"0"])
@@ -397,8 +394,7 @@ def test_explain_says_where_a_key_lives_who_has_what_and_who_is_up() -> None:
         async with cluster(5) as one:
             first, second, third, stand_in, last = one.preference(KEY)
             assert (await one.set(first, KEY, b"v", w=3)).ok
-            one.crash(third)
-            await one.wait_until(one.is_agreed)
+            await one.kill(third)
             assert (await one.set(first, KEY, b"w", w=3)).ok
             told = await one.node(last).keyspace.explain(b"0", KEY)
             assert (told.n, told.r, told.w) == (3, 2, 2)

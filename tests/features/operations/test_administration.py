@@ -23,8 +23,7 @@ def test_data_that_only_a_node_that_is_down_may_have_is_waited_for() -> None:
             replies = await one.answer(one.submit("n1", [(SET, key, b"v") for key in keys], bucket=ONE))
             assert all(reply.ok for reply in replies)
             operator = one.node("n1").administration
-            one.crash("n2")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n2")
             plan = await operator.stage({"action": "weight", "node": "n2", "capacity": 10})
             assert "nodes that are down: n2" in plan["violations"][-1]
             await operator.commit(plan["version"], force=False)
@@ -46,8 +45,7 @@ def test_a_dead_node_leaves_a_layout_without_data() -> None:
         async with cluster(5, engine="log") as one:
             assert (await one.set("n1", b"k", b"v")).ok
             assert await one.connect("n1").call(b"FLUSHALL") == b"+OK\r\n"
-            one.crash("n5")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n5")
             operator = one.node("n1").administration
             plan = await operator.stage({"action": "leave", "node": "n5"})
             assert plan["refusal"] is None
@@ -83,8 +81,7 @@ def test_a_node_does_not_leave_for_good_with_what_it_keeps_for_others() -> None:
         async with cluster(5, engine="log", partitions=1) as one:
             # Its leave takes no replica from anybody, so the layout settles while one is away.
             *_, away, keeper, _ = one.preference(b"k")
-            one.crash(away)
-            await one.wait_until(one.is_agreed)
+            await one.kill(away)
             assert (await one.set(one.preference(b"k")[0], b"k", b"v")).ok
             await one.wait_until(lambda: one.hints(keeper) == {away: 1})
             entry = next(name for name in one.lives if name != keeper)

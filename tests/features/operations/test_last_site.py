@@ -39,8 +39,7 @@ def test_force_gives_up_the_bucket_of_a_dead_site():
         async with cluster(3, zones=ZONES) as nodes:
             node = nodes.node("n1")
             await node.bucket_changes.set_properties(b"orders", BucketProperties(n="nyc=1"))
-            nodes.crash("n3")
-            await nodes.wait_until(nodes.is_agreed)
+            await nodes.kill("n3")
             version = (await node.administration.stage(LEAVE))["version"]
             with pytest.raises(InvalidRequest, match="bucket orders"):
                 await node.administration.commit(version, force=False)

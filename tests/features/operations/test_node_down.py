@@ -25,8 +25,7 @@ async def values_at(one, name):
 def test_an_empty_bucket_is_converted_and_later_removed_without_a_node(count, kind):
     async def story():
         async with cluster(count, engine="log") as one:
-            one.crash("n1")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n1")
             # These writes leave hints.
             other = one.connect("n2")
             await other.call(b"SELECT", b"1")

@@ -33,8 +33,7 @@ def test_orders_reach_the_other_processes_of_the_node_only() -> None:
                 await one.node("n2").peers.call(
                     NodeId("n1"), Kind.PROCESS, encode(ProcessRequest("add", (1,))), timeout_ms=1000
                 )
-            one.crash("n1~3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n1~3")
             assert await siblings.ask_live("add", 2) == ["n1+2"]
             with pytest.raises(Unavailable, match="process n1~3 of this node is down"):
                 await siblings.ask("add", 3)

@@ -63,8 +63,7 @@ def test_every_node_finds_what_another_one_wrote() -> None:
 
     async def story() -> None:
         async with slot_cluster(5, engine="log") as one:
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             for number, key in enumerate(KEYS):
                 client = one.connect(("n1", "n2", "n4", "n5")[number % 4])
                 assert await client.call(b"SET", key, b"a") == OK

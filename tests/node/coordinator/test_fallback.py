@@ -29,8 +29,7 @@ async def one_copy(one: Cluster) -> tuple[bytes, bytes, bytes]:
     for name in one.lives:
         one.node(name).buckets.set_properties(BUCKET, BucketProperties(n=1))
     order = {key: one.preference(key) for key in KEYS}
-    one.crash("n2")
-    await one.wait_until(one.is_agreed)
+    await one.kill("n2")
     aside = next(key for key in KEYS if order[key][:2] == ["n2", "n1"])
     return aside, *(next(key for key in KEYS if order[key][0] == name) for name in ("n1", "n3"))
 

@@ -273,8 +273,7 @@ def test_a_write_with_context_goes_to_the_replica_that_answered_the_read() -> No
             through = await one.plain(entry).read(b"0", KEY, RequestOptions())
             primaries = one.preference(KEY)[:3]
             assert decode_hint(through.context) in {node_hint(NodeId(name)) for name in primaries}
-            one.crash(second)
-            await one.wait_until(one.is_agreed)
+            await one.kill(second)
             assert await write(read.context, b"y") == one.node(first).store.actor
 
     run(story())

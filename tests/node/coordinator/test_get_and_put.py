@@ -19,7 +19,7 @@ from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketProperties
 from tests.network import in_virtual_time
 from tests.node.cluster import cluster as full_cluster
-from tests.node.core_cluster import core_cluster
+from tests.node.cluster import core_cluster
 
 KEY = b"key"
 LOCAL_AND_FORWARDED = pytest.mark.parametrize("count", [1, 4])

@@ -46,8 +46,7 @@ def test_what_such_a_batch_held_is_given_back() -> None:
     async def story() -> None:
         async with cluster(3) as one:
             await prepare(one)
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             many = [(GET, b"big%d" % number, b"") for number in range(4)]
             one.submit("n1", [(GET, b"k", b""), *many, (SET, b"k", b"next")], stops=[1, 6])
             await one.pass_s(60)

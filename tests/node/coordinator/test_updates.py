@@ -359,8 +359,7 @@ def test_errors_of_redis_clients_say_why_each_replica_did_not_answer() -> None:
         async with cluster(3) as one:
             client = one.connect("n1")
             one.crash("n2")
-            one.crash("n3")
-            await one.wait_until(one.is_agreed)
+            await one.kill("n3")
             refused = await client.call(b"SET", KEY, b"v")
             assert b"1 of 2 replicas" in refused
             assert b"n2: " in refused

@@ -6,8 +6,7 @@ import pytest
 
 from sadik.node.buckets.properties import BucketProperties
 from tests.network import in_virtual_time
-from tests.node.cluster import BUCKET, payloads
-from tests.node.core_cluster import core_cluster
+from tests.node.cluster import BUCKET, core_cluster, payloads
 
 
 @pytest.mark.deep
