@@ -15,7 +15,7 @@ import pytest
 
 from benchmarks.growth.conftest import Growth
 from benchmarks.growth.nodes import Client
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import ClusterNode, lone_node
 
 DEPTH = 16
 MS, US = 1000.0, 1_000_000.0
@@ -29,19 +29,18 @@ COMMANDS = {
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    process = NodeProcess(str(tmp_path_factory.mktemp("growth")), ["--log-level", "error"]).start()
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
+    process = lone_node(tmp_path_factory.mktemp("growth"), ["--log-level", "error"])
     yield process
     process.stop()
 
 
-def processor_s(node: NodeProcess) -> float:
+def processor_s(node: ClusterNode) -> float:
     """Processor time of the main thread."""
-    assert node.process is not None
-    return int(Path(f"/proc/{node.process.pid}/schedstat").read_text().split()[0]) / 1e9
+    return int(Path(f"/proc/{node.pid}/schedstat").read_text().split()[0]) / 1e9
 
 
-def command_us(node: NodeProcess, words: tuple[bytes, ...], rounds: int = 40) -> float:
+def command_us(node: ClusterNode, words: tuple[bytes, ...], rounds: int = 40) -> float:
     """Processor time of a command that 20 clients send 16 at a time."""
     clients = [Client(node.resp_port) for _ in range(20)]
     times = []
@@ -60,13 +59,13 @@ def command_us(node: NodeProcess, words: tuple[bytes, ...], rounds: int = 40) ->
 
 
 @pytest.mark.parametrize(("command", "plain"), [("SETEX", "SET"), ("DEL", "SET"), ("EXISTS", "GET")])
-def test_command_at_depth_16(node: NodeProcess, growth: Growth, command: str, plain: str) -> None:
+def test_command_at_depth_16(node: ClusterNode, growth: Growth, command: str, plain: str) -> None:
     command_us(node, COMMANDS["SET"])
     theirs, mine = (command_us(node, COMMANDS[name]) for name in (plain, command))
     growth(f"{command} at depth 16, us", (plain, theirs), (command, mine), bound=1.5)
 
 
-def test_new_connections_beside_busy_clients(node: NodeProcess, growth: Growth, tmp_path: Path) -> None:
+def test_new_connections_beside_busy_clients(node: ClusterNode, growth: Growth, tmp_path: Path) -> None:
     program = str(tmp_path / "respbench")
     source = Path(__file__).parents[1] / "load" / "respbench.c"
     subprocess.run(["cc", "-O2", "-o", program, str(source)], check=True)

@@ -161,6 +161,7 @@ def running_redis(directory: str, server: str | None = REDIS_SERVER, *flags: str
             except OSError:
                 assert process.poll() is None, "redis-server ended at once"
                 assert time.monotonic() < deadline, "redis-server does not answer"
+                time.sleep(0.005)
         yield port
     finally:
         process.terminate()

@@ -18,8 +18,7 @@ from sadik.settings import Address
 from sadik.study.traces import read_trace
 from sadik.testing import Cluster
 from tests.system.cluster_harness import Cluster as Processes
-from tests.system.cluster_harness import wait_until
-from tests.system.harness import encode, read_reply
+from tests.system.cluster_harness import encode, read_reply, wait_until
 
 SECRET = b"0123456789abcdef"
 

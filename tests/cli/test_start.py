@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import lone_node
 
 pytestmark = pytest.mark.deep
 
@@ -19,9 +19,9 @@ def node(tmp_path_factory):
     """A running node, born as ``amber`` of ``forest`` with 64 partitions."""
     directory = tmp_path_factory.mktemp("start") / "data"
     born = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
-    running = NodeProcess(str(directory), born).start()
+    running = lone_node(directory, born)
     yield running
-    if running.process is not None and running.process.poll() is None:
+    if running.running:
         running.kill()
 
 
@@ -30,9 +30,8 @@ def stopped(tmp_path_factory):
     """The directory of a node that was born likewise and has stopped."""
     directory = tmp_path_factory.mktemp("stopped") / "data"
     born = ["--node-id", "amber", "--cluster", "forest", "--partitions", "64"]
-    once = NodeProcess(str(directory), born).start()
-    code, text = once.stop()
-    assert code == 0, text
+    once = lone_node(directory, born)
+    assert once.stop() == 0, once.log_tail()
     return str(directory)
 
 
@@ -63,7 +62,7 @@ def test_directory_in_use_is_code_3(node):
     """Two processes on one log would destroy it."""
     code, text = start(node.directory)
     assert (code, is_one_line(text)) == (3, True), text
-    assert node.directory in text
+    assert str(node.directory) in text
 
 
 @pytest.mark.parametrize("listener", ["--resp", "--http"])
@@ -74,7 +73,7 @@ def test_taken_port_is_code_5_and_gives_the_directory_back(node, tmp_path, liste
     assert (code, is_one_line(text)) == (5, True), text
     assert str(node.resp_port) in text
     if listener == "--resp":
-        assert NodeProcess(directory).start().stop()[0] == 0
+        assert lone_node(directory).stop() == 0
 
 
 @pytest.mark.parametrize(("option", "value"), [("--cluster", "desert"), ("--partitions", "128")])
@@ -87,11 +86,10 @@ def test_other_birth_is_code_4(stopped, option, value):
 
 def test_restart_needs_no_flags(stopped):
     """What the directory was born with need not be said again."""
-    again = NodeProcess(stopped).start()
+    again = lone_node(stopped)
     assert "node=amber cluster=forest" in again.ready_line
-    code, text = again.stop()
-    assert code == 0, text
-    assert "Traceback" not in text
+    assert again.stop() == 0, again.log_tail()
+    assert "Traceback" not in again.log.read_text()
 
 
 def test_impossible_directory_is_code_6(tmp_path):
@@ -104,9 +102,8 @@ def test_impossible_directory_is_code_6(tmp_path):
 
 def test_sigterm_ends_open_connections_and_is_code_0(tmp_path):
     """A service manager's stop is a clean end, even with clients that stay connected."""
-    node = NodeProcess(str(tmp_path / "data")).start()
+    node = lone_node(tmp_path / "data")
     with node.connect(), socket.create_connection(("127.0.0.1", node.http_port)):
         assert node.command(b"SET", b"key", b"value") == b"+OK"
-        code, text = node.stop()
-    assert code == 0, text
-    assert "Traceback" not in text
+        assert node.stop() == 0, node.log_tail()
+    assert "Traceback" not in node.log.read_text()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 from collections.abc import Iterator
 
 import pytest
@@ -13,7 +12,7 @@ from sadik.client import Client, Limits, SyncClient
 from sadik.client.contexts import covers, seen_by
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, Unavailable
 from tests.client.fake_nodes import until
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import ClusterNode, lone_node
 
 pytestmark = pytest.mark.deep
 
@@ -23,14 +22,14 @@ PEER = ("--peer", "127.0.0.1:0")
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
     """One node for all tests that leave it running; each has a bucket of its own."""
-    started = NodeProcess(str(tmp_path_factory.mktemp("node") / "data"), list(PEER)).start()
+    started = lone_node(tmp_path_factory.mktemp("node") / "data", PEER)
     yield started
     started.kill()
 
 
-def address(node: NodeProcess) -> str:
+def address(node: ClusterNode) -> str:
     return f"127.0.0.1:{node.resp_port}"
 
 
@@ -132,7 +131,7 @@ def test_session_reads_on_after_a_restart(tmp_path):
     """Connections that ended are replaced; the contexts of before still hold, and nothing is stale."""
 
     async def story() -> None:
-        node = NodeProcess(str(tmp_path / "data"), list(PEER)).start()
+        node = lone_node(tmp_path / "data", PEER)
         async with Client([address(node)], bucket="restart") as client:
             await client.put("key", b"before")
             port = node.resp_port
@@ -158,19 +157,18 @@ def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
     """SIGSTOP: nothing comes. What happened to the write shows when it goes on."""
 
     async def story() -> None:
-        node = NodeProcess(str(tmp_path / "data"), list(PEER)).start()
+        node = lone_node(tmp_path / "data", PEER)
         try:
             limits = Limits(attempt_timeout_ms=100, connect_timeout_ms=100)
             async with Client([address(node)], bucket="stopped", limits=limits) as client:
                 await client.put("key", b"before")
-                assert node.process is not None
-                node.process.send_signal(signal.SIGSTOP)
+                node.pause()
                 with pytest.raises(Unavailable) as caught:
                     await client.put("key", b"unknown", timeout_ms=300)
                 assert caught.value.maybe_applied is True
                 with pytest.raises(Unavailable, match="does not answer"):
                     await client.get("key", timeout_ms=300)
-                node.process.send_signal(signal.SIGCONT)
+                node.resume()
                 assert (await client.get("key")).values == [b"unknown"]
                 await until(lambda: client.statistics().in_flight == 0)
         finally:
@@ -182,7 +180,7 @@ def test_stopped_node_makes_a_write_unknown_and_a_read_unavailable(tmp_path):
 def test_secret_is_shown_to_the_node(tmp_path):
     """Without the right one nothing opens."""
     (tmp_path / "secret").write_text("correct horse battery\n")
-    node = NodeProcess(str(tmp_path / "data"), [*PEER, "--secret-file", str(tmp_path / "secret")]).start()
+    node = lone_node(tmp_path / "data", [*PEER, "--secret-file", str(tmp_path / "secret")])
     try:
         for secret in (None, "wrong horse battery"):
             with pytest.raises(InvalidRequest):

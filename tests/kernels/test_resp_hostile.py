@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import random
-import shutil
 import socket
-import subprocess
-import time
 import tracemalloc
 from pathlib import Path
 
@@ -14,6 +11,7 @@ import pytest
 
 from sadik.kernels.native import resp as native
 from sadik.kernels.reference import resp as reference
+from tests.api.resp_harness import REDIS_SERVER, running_redis
 from tests.kernels.fuzz_resp import ROOMS, Limits, command, inputs, run
 
 MIB = 1 << 20
@@ -105,26 +103,6 @@ def test_memory_of_unread_input_shrinks_back() -> None:
         tracemalloc.stop()
 
 
-def start_redis(directory: Path, *options: str) -> tuple[subprocess.Popen[bytes], int]:
-    """The system's redis-server on a free port, keeping nothing."""
-    server = shutil.which("redis-server")
-    if server is None:
-        pytest.skip("redis-server is not installed")
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-    fixed = ("--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(directory))
-    process = subprocess.Popen([server, *fixed, *options], stdout=subprocess.DEVNULL)
-    for _ in range(200):
-        try:
-            socket.create_connection(("127.0.0.1", port)).close()
-            return process, port
-        except ConnectionRefusedError:
-            assert process.poll() is None, "redis-server did not start"
-            time.sleep(0.02)
-    raise AssertionError("redis-server does not listen")
-
-
 def replies_of(port: int, data: bytes) -> bytes:
     """All that Redis answers to ``data`` until it closes, which it does at its end or at an error in it."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
@@ -138,13 +116,14 @@ def replies_of(port: int, data: bytes) -> bytes:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("authenticated", [True, False], ids=["known", "stranger"])
+@pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 def test_redis_understands_hostile_input_alike(authenticated: bool, tmp_path: Path) -> None:
     """Redis must answer the damaged input as it answers the commands we read in it, then our error."""
-    process, port = start_redis(tmp_path, *(() if authenticated else ("--requirepass", "secret")))
+    flags = () if authenticated else ("--requirepass", "secret")
     limits = Limits(512 * MIB, 1024 * MIB, 2**31 - 1, authenticated=authenticated, batched=False)
     errors = set()
     compared = 0
-    try:
+    with running_redis(str(tmp_path), REDIS_SERVER, *flags) as port:
         for number, (_, pieces) in enumerate(inputs(20, 400)):
             # Redis waits for ever at a NUL in a line; what it says of a line of 64 KiB depends on its reads.
             data = command(b"FLUSHALL") + b"".join(pieces).replace(b"\0", b"\1")
@@ -159,8 +138,5 @@ def test_redis_understands_hostile_input_alike(authenticated: bool, tmp_path: Pa
                 expected += f"-ERR {end}\r\n".encode("latin-1") if end else b""
             # After POST and Host: Redis closes so fast that earlier replies may be lost with them.
             assert given == expected or (end == "" and expected.startswith(given)), number
-    finally:
-        process.terminate()
-        process.wait()
     assert compared > 300
     assert len(errors) > 5, errors

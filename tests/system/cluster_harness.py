@@ -7,8 +7,8 @@ with Cluster.form(tmp_path, 3) as cluster:
     cluster[2].start()
     wait_until(lambda: cluster.difference([b"key"]) == "", 10, "the replicas are equal")
 
-A node keeps its ports over restarts, so the others find it again. Its log goes to a file, which nobody has to
-read for the node to go on.
+A node of a cluster keeps its ports over restarts, so the others find it again. ``lone_node`` starts a single
+node with default options. Logs go to files, because a full pipe would block a node.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack, closing
+import urllib.request
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
@@ -36,7 +38,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from sadik.cli import launcher
 from sadik.cli.remote import Remote
 from sadik.settings import Address
-from tests.system.harness import encode, read_reply
 
 READY_TIMEOUT_S = 30.0
 START_TIMEOUT_S = 120.0
@@ -98,6 +99,25 @@ _taken: set[int] = set()
 """Ports of clusters of this process: a node that is down keeps its own."""
 
 
+def encode(*arguments: bytes) -> bytes:
+    """A command as RESP."""
+    parts = [b"*%d\r\n" % len(arguments)]
+    parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments]
+    return b"".join(parts)
+
+
+def read_reply(stream: object) -> bytes:
+    """One simple, error, integer or bulk reply, raw, without its last line end; b"" at the end of the
+    stream.
+    """
+    line: bytes = stream.readline()  # type: ignore[attr-defined]
+    if line[:1] == b"$" and line[:2] != b"$-":
+        length = int(line[1:])
+        body: bytes = stream.read(length + 2)  # type: ignore[attr-defined]
+        return body[:-2]
+    return line.removesuffix(b"\r\n")
+
+
 class HttpProblem(Exception):
     """An answer of 400 or more."""
 
@@ -112,6 +132,7 @@ class ClusterNode:
     """One ``sadik-node`` of a cluster.
 
     Attributes:
+        name: The node's id. A node without one gets no identity options, and new ports at each start.
         host: Address on which the node listens.
         wrapper: A command that runs the node's command, such as one of another network namespace.
         module: The program that it runs.
@@ -122,9 +143,9 @@ class ClusterNode:
 
     name: str
     directory: Path
-    resp_port: int
-    http_port: int
-    peer_port: int
+    resp_port: int = 0
+    http_port: int = 0
+    peer_port: int = 0
     zone: str = "default"
     host: str = "127.0.0.1"
     seeds: Sequence[str] = ()
@@ -142,13 +163,17 @@ class ClusterNode:
     @property
     def log(self) -> Path:
         """The file with the node's standard error, over all its starts."""
-        return self.directory.with_name(f"{self.name}.log")
+        return self.directory.with_name(f"{self.name or self.directory.name}.log")
 
     @property
     def peer_address(self) -> str:
         return f"{self.host}:{self.peer_port}"
 
     def arguments(self) -> list[str]:
+        if not self.name:
+            free = f"{self.host}:0"
+            listeners = ["--resp", free, "--http", free, "--peer", free]
+            return ["--data", str(self.directory), *listeners, *self.options]
         resp, web = f"{self.host}:{self.resp_port}", f"{self.host}:{self.http_port}"
         given = launcher.identity_options(
             self.name, str(self.directory), resp, web, self.peer_address, self.seeds
@@ -174,18 +199,32 @@ class ClusterNode:
             return self.serves
 
         try:
-            wait_until(ready, START_TIMEOUT_S, f"{self.name} has its ready line")
+            wait_until(ready, START_TIMEOUT_S, f"{self.name} has its ready line", every_s=0.01)
         except AssertionError as error:
+            self.kill()
             raise AssertionError(f"{error}\n{self.log_tail()}") from None
+        if not self.name:
+            words = dict(word.split("=", 1) for word in self.ready_line.split() if "=" in word)
+            self.resp_port = int(words["resp"].rpartition(":")[2])
+            self.http_port = int(words["http"].rpartition(":")[2])
+
+    def log_since_ready(self) -> list[str]:
+        """The complete log lines of the latest start, beginning with the ready line."""
+        with open(self.log, "rb") as log:
+            log.seek(self.life_start)
+            lines = log.read().decode(errors="replace").split("\n")[:-1]
+        return list(dropwhile(lambda line: " ready: " not in line, lines))
+
+    @property
+    def ready_line(self) -> str:
+        return self.log_since_ready()[0]
 
     @property
     def serves(self) -> bool:
         """Whether it runs and has said that it listens."""
         if self._listens_as != self.process:
-            with open(self.log, "rb") as log:
-                log.seek(self.life_start)
-                if b" ready: " not in log.read():
-                    return False
+            if not self.log_since_ready():
+                return False
             self._listens_as = self.process
         return self.running
 
@@ -355,6 +394,27 @@ class ClusterNode:
             if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024
         raise AssertionError(f"no {field}")
+
+
+def lone_node(directory: Path | str, options: Sequence[str] = (), *wrapper: str) -> ClusterNode:
+    """Start a single node, and wait until it serves."""
+    return ClusterNode("", Path(directory), options=list(options), wrapper=wrapper).start()
+
+
+@contextmanager
+def running(directory: Path, options: Sequence[str], *wrapper: str) -> Iterator[ClusterNode]:
+    """A single node that must log no error, and stop cleanly."""
+    node = lone_node(directory, [*options, "--log-level", "error"], *wrapper)
+    try:
+        yield node
+    finally:
+        code = node.stop()
+    assert (code, [line for line in node.log_since_ready()[1:] if "sadik.audit" not in line]) == (0, [])
+
+
+def get(node: ClusterNode, path: str) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}{path}", timeout=30) as answer:
+        return answer.read().decode()
 
 
 class Cluster:

@@ -16,8 +16,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from types import TracebackType
 
-from tests.system.cluster_harness import ClusterNode, wait_until
-from tests.system.harness import encode
+from tests.system.cluster_harness import ClusterNode, encode, wait_until
 
 LOST = b""
 """The reply of a request whose connection ended first."""

@@ -8,7 +8,6 @@ import sys
 from typing import Any
 
 from tests.system.cluster_harness import ClusterNode
-from tests.system.harness import NodeProcess
 
 SADIK = (sys.executable, "-m", "sadik.cli.main")
 
@@ -21,7 +20,7 @@ def sadik(node: ClusterNode, *arguments: object, code: int = 0) -> Any:
     return json.loads(done.stdout)
 
 
-def cli(node: NodeProcess, *arguments: str) -> str:
+def cli(node: ClusterNode, *arguments: str) -> str:
     """The output of redis-cli for one command."""
     result = subprocess.run(
         ["redis-cli", "-p", str(node.resp_port), *arguments],
@@ -33,7 +32,7 @@ def cli(node: NodeProcess, *arguments: str) -> str:
     return result.stdout.strip()
 
 
-def curl(node: NodeProcess, path: str, *options: str) -> tuple[int, dict[str, str], str]:
+def curl(node: ClusterNode, path: str, *options: str) -> tuple[int, dict[str, str], str]:
     """The status, the headers by lower-case name, and the body of one request by curl."""
     url = f"http://127.0.0.1:{node.http_port}{path}"
     command = ["curl", "-s", "-i", "--path-as-is", "-m", "10", *options, url]

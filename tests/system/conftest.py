@@ -8,29 +8,29 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import ClusterNode, lone_node
 
-NodeStarter = Callable[..., NodeProcess]
+NodeStarter = Callable[..., ClusterNode]
 
 
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[NodeStarter]:
     """Starts nodes on directories of the test; all are killed at its end."""
-    nodes: list[NodeProcess] = []
+    nodes: list[ClusterNode] = []
 
-    def start(*options: str, directory: str = "data") -> NodeProcess:
-        node = NodeProcess(str(tmp_path / directory), list(options)).start()
+    def start(*options: str, directory: str = "data") -> ClusterNode:
+        node = lone_node(tmp_path / directory, options)
         nodes.append(node)
         return node
 
     yield start
     for node in nodes:
-        if node.process is not None and node.process.poll() is None:
+        if node.running:
             node.kill()
 
 
 @pytest.fixture
-def node(start_node: NodeStarter) -> NodeProcess:
+def node(start_node: NodeStarter) -> ClusterNode:
     """One node with default options."""
     return start_node()
 

@@ -11,8 +11,7 @@ import redis
 
 from sadik.cli.main import main
 from tests.certificates import Authority
-from tests.system.cluster_harness import Cluster, ClusterNode, free_ports, wait_until
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import Cluster, ClusterNode, free_ports, lone_node, wait_until
 
 HOST = "127.0.0.1"
 USER, PASSWORD = "shop", "a password of the shop"
@@ -81,7 +80,7 @@ def guarded_node(directory: Path) -> Iterator[tuple[int, str]]:
         "--resp-cluster",
         f"{HOST}:{port}",
     ]
-    node = NodeProcess(str(directory / "data"), options).start()
+    node = lone_node(directory / "data", options)
     try:
         operator = ["--node", f"{HOST}:{node.http_port}", "--tls-ca", ca, "--secret-file", str(secret)]
         assert main([*operator, "user", "add", USER, "--write", "0", "--password-file", str(password)]) == 0

@@ -9,8 +9,7 @@ import uuid
 import pytest
 import redis
 
-from tests.system.cluster_harness import wait_until
-from tests.system.harness import encode, get, running
+from tests.system.cluster_harness import encode, get, running, wait_until
 
 pytestmark = pytest.mark.deep
 

@@ -14,8 +14,8 @@ import pytest
 import redis
 import redis.asyncio
 
+from tests.system.cluster_harness import ClusterNode, lone_node
 from tests.system.conftest import NodeStarter
-from tests.system.harness import NodeProcess
 
 pytestmark = pytest.mark.deep
 
@@ -24,15 +24,15 @@ PROTOCOLS = pytest.mark.parametrize("protocol", [2, 3])
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
     """One node for all tests that leave it as they found it."""
-    node = NodeProcess(str(tmp_path_factory.mktemp("shared") / "data")).start()
+    node = lone_node(tmp_path_factory.mktemp("shared") / "data")
     yield node
     node.kill()
 
 
 @pytest.fixture
-def client(shared: NodeProcess, protocol: int) -> Iterator[redis.Redis]:
+def client(shared: ClusterNode, protocol: int) -> Iterator[redis.Redis]:
     """One connection on an empty database; nothing is tried twice, so that nothing is hidden."""
     with redis.Redis(
         port=shared.resp_port, db=protocol, protocol=protocol, single_connection_client=True, retry=None
@@ -152,7 +152,7 @@ def test_programs_go_on_after_a_restart(start_node: NodeStarter) -> None:
 
 
 @PROTOCOLS
-def test_asyncio_client(shared: NodeProcess, protocol: int) -> None:
+def test_asyncio_client(shared: ClusterNode, protocol: int) -> None:
     """Many connections at once, pipelines and a walk through the keys, as text."""
 
     async def story() -> None:

@@ -12,15 +12,15 @@ import redis
 
 from sadik.client import SyncClient
 from tests.system.apps.conftest import needs_package
+from tests.system.cluster_harness import ClusterNode
 from tests.system.command_lines import cli, curl
 from tests.system.conftest import NodeStarter, needs
-from tests.system.harness import NodeProcess
 
 pytestmark = pytest.mark.deep
 
 
 @needs("redis-cli")
-def test_redis_cli_session(node: NodeProcess) -> None:
+def test_redis_cli_session(node: ClusterNode) -> None:
     """The README's first session."""
     assert cli(node, "set", "greeting", "hello") == "OK"
     assert cli(node, "get", "greeting") == "hello"
@@ -37,7 +37,7 @@ def test_redis_cli_session(node: NodeProcess) -> None:
 
 
 @needs("redis-benchmark")
-def test_redis_benchmark_runs(node: NodeProcess) -> None:
+def test_redis_benchmark_runs(node: ClusterNode) -> None:
     """Any error reply ends it with 1; without ``-r`` all requests hit one key."""
     for extra in ([], ["-r", "1000"], ["-P", "16"]):
         subprocess.run(
@@ -59,7 +59,7 @@ def test_redis_benchmark_runs(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py(node: NodeProcess, protocol: int) -> None:
+def test_redis_py(node: ClusterNode, protocol: int) -> None:
     """The handshake of redis-py 8, pipelines, binary keys and the types it converts."""
     client = redis.Redis(port=node.resp_port, protocol=protocol, client_name="test", db=3)
     assert client.ping()
@@ -92,7 +92,7 @@ def test_redis_py(node: NodeProcess, protocol: int) -> None:
 
 
 @needs("curl")
-def test_curl_session(node: NodeProcess) -> None:
+def test_curl_session(node: ClusterNode) -> None:
     """The README's HTTP session: siblings are shown, a context replaces them."""
     assert (
         curl(node, "/v1/kv/carts/ann", "-X", "PUT", "-d", "milk", "-H", "content-type: text/plain")[0] == 204
@@ -126,7 +126,7 @@ def test_curl_session(node: NodeProcess) -> None:
 
 
 @needs("curl")
-def test_both_faces_show_the_same_data(node: NodeProcess) -> None:
+def test_both_faces_show_the_same_data(node: ClusterNode) -> None:
     """RESP database n is bucket "n"; keys are any bytes on both."""
     client = redis.Redis(port=node.resp_port)
     client.set(b"\x00/%2F \xff", b"value")

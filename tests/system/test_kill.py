@@ -22,8 +22,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from tests.system.cluster_harness import ClusterNode, encode, read_reply
 from tests.system.conftest import NodeStarter
-from tests.system.harness import NodeProcess, encode, read_reply
 
 pytestmark = pytest.mark.deep
 
@@ -63,7 +63,7 @@ class Load:
             for number in range(KEYS_EACH)
         }
 
-    def run(self, node: NodeProcess, duration_s: float) -> None:
+    def run(self, node: ClusterNode, duration_s: float) -> None:
         """Load the node, and kill it in the middle after ``duration_s``."""
         connections = [_Connection(self, owner, node.connect()) for owner in range(CONNECTIONS)]
         selector = selectors.DefaultSelector()
@@ -102,7 +102,7 @@ class Load:
         connection.socket.sendall(encode(b"FLUSHDB"))
         self.flushes += 1
 
-    def check(self, node: NodeProcess) -> None:
+    def check(self, node: ClusterNode) -> None:
         """Read every key back; what is found is where the next round begins."""
         with node.connect() as client:
             stream = client.makefile("rb")
@@ -196,7 +196,7 @@ class _Connection:
         self.socket.close()
 
 
-def status_of(node: NodeProcess) -> dict[str, int]:
+def status_of(node: ClusterNode) -> dict[str, int]:
     with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/v1/status", timeout=10) as reply:
         found: dict[str, int] = json.load(reply)
     return found
@@ -218,8 +218,7 @@ def run_rounds(start_node: NodeStarter, mode: str, seed: int, rounds: int) -> Lo
         except AssertionError as failure:
             failure.add_note(f"sync={mode}, seed {seed}, round {number}")
             raise
-    code, text = node.stop()
-    assert code == 0, text
+    assert node.stop() == 0, node.log_tail()
     node.start()
     load.check(node)
     return load

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import NodeProcess, encode, read_reply
+from tests.system.cluster_harness import ClusterNode, encode, read_reply
 
 pytestmark = [pytest.mark.deep, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")]
 
@@ -53,21 +53,17 @@ SCRIPTS = {
 }
 
 
-class PatientNode(NodeProcess):
+class PatientNode(ClusterNode):
     """A node whose clients wait long, because a script may use all of its time on a busy machine."""
 
-    def connect(self) -> socket.socket:
-        client = super().connect()
-        client.settimeout(90)
-        return client
+    def connect(self, timeout_s: float = 90.0) -> socket.socket:
+        return super().connect(timeout_s)
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    directory = str(tmp_path_factory.mktemp("capped") / "data")
-    node = PatientNode(
-        directory, ["--resp-script-max-ms", "5000", "--resp-script-bytes-max", "16MiB"]
-    ).start()
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
+    options = ["--resp-script-max-ms", "5000", "--resp-script-bytes-max", "16MiB"]
+    node = PatientNode("", tmp_path_factory.mktemp("capped") / "data", options=options).start()
     try:
         for words in (
             (b"SADD", b"s", bytes(60_000)),
@@ -78,22 +74,22 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
             (b"RPUSH", b"l", *[b"1"] * 5000),
         ):
             assert not node.command(*words).startswith(b"-")
-        status = Path(f"/proc/{node.process.pid}/status").read_text()
+        status = Path(f"/proc/{node.pid}/status").read_text()
         cap = int(re.search(r"VmData:\s*(\d+)", status)[1]) * 1024 + ROOM_BYTES
-        resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (cap, cap))
+        resource.prlimit(node.pid, resource.RLIMIT_DATA, (cap, cap))
         yield node
     finally:
         node.kill()
 
 
-def replies(node: NodeProcess, *lines: bytes) -> list[bytes]:
+def replies(node: ClusterNode, *lines: bytes) -> list[bytes]:
     with node.connect() as client, client.makefile("rb") as stream:
         client.sendall(b"".join(encode(*line.split()) for line in lines))
         return [read_reply(stream) for _ in lines]
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_command_is_refused_with_its_limit(node: NodeProcess, name: str) -> None:
+def test_command_is_refused_with_its_limit(node: ClusterNode, name: str) -> None:
     line, limit = COMMANDS[name]
     reply = node.command(*line.encode().split())
     assert reply.startswith(b"-LIMIT"), reply
@@ -103,7 +99,7 @@ def test_command_is_refused_with_its_limit(node: NodeProcess, name: str) -> None
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_script_is_refused_and_has_written_nothing(node: NodeProcess, name: str) -> None:
+def test_script_is_refused_and_has_written_nothing(node: ClusterNode, name: str) -> None:
     script, limit = SCRIPTS[name]
     reply = node.command(b"EVAL", f"redis.call('set', 'written', 1) {script}".encode(), b"0")
     assert limit in reply, reply
@@ -111,7 +107,7 @@ def test_script_is_refused_and_has_written_nothing(node: NodeProcess, name: str)
     assert node.command(b"EXISTS", b"written") == b":0"
 
 
-def test_transaction_of_large_reads_is_refused_whole(node: NodeProcess) -> None:
+def test_transaction_of_large_reads_is_refused_whole(node: ClusterNode) -> None:
     reply = replies(node, b"MULTI", b"SET written 1", *[b"HGETALL h"] * 2000, b"EXEC")[-1]
     assert OUTPUT in reply
     assert reply.endswith(b"nothing was done")
@@ -119,7 +115,7 @@ def test_transaction_of_large_reads_is_refused_whole(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("line", [b"GET k1", b"HGETALL h", b"SRANDMEMBER s -100", b"CLIENT INFO"])
-def test_pipeline_makes_replies_as_the_client_takes_them(node: NodeProcess, line: bytes) -> None:
+def test_pipeline_makes_replies_as_the_client_takes_them(node: ClusterNode, line: bytes) -> None:
     with node.connect() as client, client.makefile("rb") as stream:
         client.sendall(encode(b"CLIENT", b"SETNAME", b"n" * MIB))
         assert read_reply(stream) == b"+OK"
@@ -129,17 +125,17 @@ def test_pipeline_makes_replies_as_the_client_takes_them(node: NodeProcess, line
         assert node.command(b"PING") == b"+PONG"
 
 
-def test_slow_log_repeats_no_long_name_without_end(node: NodeProcess) -> None:
+def test_slow_log_repeats_no_long_name_without_end(node: ClusterNode) -> None:
     lines = b"CLIENT SETNAME " + b"n" * 4 * MIB, b"CONFIG SET slowlog-log-slower-than 0", *[b"PING"] * 128
     replies(node, *lines)
     assert OUTPUT in node.command(b"SLOWLOG", b"GET", b"-1")
 
 
-def test_repeated_name_is_documented_once(node: NodeProcess) -> None:
+def test_repeated_name_is_documented_once(node: ClusterNode) -> None:
     assert node.command(b"COMMAND", b"DOCS", *[b"client"] * 300_000) == b"*2"
 
 
-def test_http_refuses_a_repeated_field(node: NodeProcess) -> None:
+def test_http_refuses_a_repeated_field(node: ClusterNode) -> None:
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=10)) as client:
         client.request("GET", "/v1/hashes/0/h?" + "&".join(["field=f"] * 16))
         assert b"LIMIT" in client.getresponse().read()

@@ -14,8 +14,8 @@ import pytest
 
 from sadik.api import descriptors
 from sadik.config import HttpConfig, NodeConfig, RespConfig
+from tests.system.cluster_harness import ClusterNode, encode, lone_node, read_reply
 from tests.system.conftest import NodeStarter
-from tests.system.harness import NodeProcess, encode, read_reply
 
 pytestmark = pytest.mark.deep
 
@@ -27,7 +27,7 @@ CONNECTIONS_MAX = 30
 class Client:
     """A blocking client with a deadline of ten seconds for everything."""
 
-    def __init__(self, node: NodeProcess, *, receive_bytes: int = 0) -> None:
+    def __init__(self, node: ClusterNode, *, receive_bytes: int = 0) -> None:
         self.socket = socket.socket()
         if receive_bytes:
             # A small window: what the client does not read piles up in the node, not in the kernel.
@@ -60,7 +60,7 @@ Connect = Callable[..., Client]
 
 
 @pytest.fixture
-def connect(node: NodeProcess) -> Iterator[Connect]:
+def connect(node: ClusterNode) -> Iterator[Connect]:
     """Connects to the node of the test; all connections are closed at its end."""
     with contextlib.ExitStack() as opened:
 
@@ -73,7 +73,7 @@ def connect(node: NodeProcess) -> Iterator[Connect]:
 
 
 @pytest.fixture(scope="module")
-def narrow_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def narrow_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
     """A node whose limits are easily reached, shared by the tests of this file."""
     options = {
         "--resp-connections-max": CONNECTIONS_MAX,
@@ -89,14 +89,13 @@ def narrow_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProces
         "--segment-bytes-max": MIB,
     }
     words = [str(word) for pair in options.items() for word in pair]
-    node = NodeProcess(str(tmp_path_factory.mktemp("narrow") / "data"), words).start()
+    node = lone_node(tmp_path_factory.mktemp("narrow") / "data", words)
     yield node
-    code, text = node.stop()
-    assert code == 0, text
+    assert node.stop() == 0, node.log_tail()
 
 
 @pytest.fixture
-def node(narrow_node: NodeProcess) -> NodeProcess:
+def node(narrow_node: ClusterNode) -> ClusterNode:
     """The same node, once it has seen that the clients of the test before are gone: they count too."""
 
     def is_left_alone() -> bool:
@@ -112,13 +111,7 @@ def node(narrow_node: NodeProcess) -> NodeProcess:
     return narrow_node
 
 
-def resident_bytes(node: NodeProcess) -> int:
-    assert node.process is not None
-    pages = int(Path(f"/proc/{node.process.pid}/statm").read_text(encoding="ascii").split()[1])
-    return pages * resource.getpagesize()
-
-
-def metric(node: NodeProcess, name: str) -> float:
+def metric(node: ClusterNode, name: str) -> float:
     with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics", timeout=10) as reply:
         lines = reply.read().decode().splitlines()
     return next(float(line.rpartition(" ")[2]) for line in lines if line.startswith(name))
@@ -135,7 +128,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
 # Connections.
 
 
-def test_connections_beyond_the_limit_are_refused_with_an_error(node: NodeProcess, connect: Connect) -> None:
+def test_connections_beyond_the_limit_are_refused_with_an_error(node: ClusterNode, connect: Connect) -> None:
     """Open connections keep working, and a new client is accepted once another has left."""
     clients = [connect() for _ in range(CONNECTIONS_MAX)]
     assert all(client(b"PING") == b"+PONG" for client in clients)
@@ -157,7 +150,7 @@ def test_connections_beyond_the_limit_are_refused_with_an_error(node: NodeProces
     wait_for(served)
 
 
-def test_flood_of_connections_stops_nobody(node: NodeProcess, connect: Connect) -> None:
+def test_flood_of_connections_stops_nobody(node: ClusterNode, connect: Connect) -> None:
     """A thousand connections that come and send at once; each is refused early, and the old client does not
     wait.
     """
@@ -202,7 +195,7 @@ def test_command_beyond_a_limit_is_refused_and_the_next_one_runs(connect: Connec
     ids=["bulk", "enormous bulk", "line", "length"],
 )
 def test_request_beyond_a_limit_ends_its_connection_with_a_reason(
-    node: NodeProcess, connect: Connect, sent: bytes, error: bytes
+    node: ClusterNode, connect: Connect, sent: bytes, error: bytes
 ) -> None:
     """A request that announces too many bytes is refused before they are sent, and costs no memory."""
     client, other = connect(), connect()
@@ -213,18 +206,18 @@ def test_request_beyond_a_limit_ends_its_connection_with_a_reason(
     assert other(b"PING") == b"+PONG"
 
 
-def test_announced_sizes_cost_no_memory(node: NodeProcess, connect: Connect) -> None:
+def test_announced_sizes_cost_no_memory(node: ClusterNode, connect: Connect) -> None:
     """Twenty clients announce all that is allowed and send next to nothing of it."""
-    before = resident_bytes(node)
+    before = node.resident_bytes()
     clients = [connect() for _ in range(20)]
     for client in clients:
         client.send(b"*100\r\n$65536\r\nx")
     assert connect()(b"PING") == b"+PONG"
-    assert resident_bytes(node) < before + MIB
+    assert node.resident_bytes() < before + MIB
 
 
 def test_value_beyond_the_limit_is_an_error_and_the_connection_stays(
-    node: NodeProcess, connect: Connect
+    node: ClusterNode, connect: Connect
 ) -> None:
     """This one is understood, so only the command is refused: on the plain path as elsewhere."""
     client = connect()
@@ -237,13 +230,13 @@ def test_value_beyond_the_limit_is_an_error_and_the_connection_stays(
 # Clients that do not read, or hardly send.
 
 
-def test_client_that_does_not_read_is_not_read_from(node: NodeProcess, connect: Connect) -> None:
+def test_client_that_does_not_read_is_not_read_from(node: ClusterNode, connect: Connect) -> None:
     """It asks for 600 MB without taking any: the node stops reading it, holds little, and cuts it off when it
     is over the soft limit for too long. Others do not notice.
     """
     writer = connect()
     assert writer(b"SET", b"big", bytes(60 * KIB)) == b"+OK"
-    before, cut_off = resident_bytes(node), metric(node, 'sadik_resp_connections_total{fate="cut_off"}')
+    before, cut_off = node.resident_bytes(), metric(node, 'sadik_resp_connections_total{fate="cut_off"}')
     client = connect(receive_bytes=4096)
     client.socket.setblocking(False)
     sent = 0
@@ -254,13 +247,13 @@ def test_client_that_does_not_read_is_not_read_from(node: NodeProcess, connect: 
             sent += client.socket.send(request)
         assert writer(b"GET", b"nothing") == b"$-1"
         # One batch: what it may read (16 MiB), and the replies made of it.
-        assert resident_bytes(node) < before + 64 * MIB
+        assert node.resident_bytes() < before + 64 * MIB
     assert sent > 100_000, "the node never read"
     wait_for(lambda: metric(node, 'sadik_resp_connections_total{fate="cut_off"}') > cut_off)
     assert writer(b"GET", b"nothing") == b"$-1"
 
 
-def test_slow_senders_delay_nobody(node: NodeProcess, connect: Connect) -> None:
+def test_slow_senders_delay_nobody(node: ClusterNode, connect: Connect) -> None:
     """Twenty clients that send a command byte by byte, and one in a hurry."""
     fast = connect()
     slow = [connect() for _ in range(20)]
@@ -283,14 +276,14 @@ def test_slow_senders_delay_nobody(node: NodeProcess, connect: Connect) -> None:
 
 
 @pytest.fixture
-def guarded_node(start_node: NodeStarter, tmp_path: Path) -> NodeProcess:
+def guarded_node(start_node: NodeStarter, tmp_path: Path) -> ClusterNode:
     """A node that asks for a secret and has little patience."""
     secret = tmp_path / "secret"
     secret.write_bytes(SECRET + b"\n")
     return start_node("--secret-file", str(secret), "--resp-idle-timeout-ms", "1500")
 
 
-def test_idle_clients_are_closed_and_strangers_kept_small(guarded_node: NodeProcess) -> None:
+def test_idle_clients_are_closed_and_strangers_kept_small(guarded_node: ClusterNode) -> None:
     """Who says nothing is closed, known or not, and who says something stays. A stranger may send ten
     arguments of 16 KiB, and nothing runs for it.
     """

@@ -12,12 +12,12 @@ import pytest
 import redis
 
 from sadik.testing import Cluster
-from tests.system.harness import NodeProcess, encode, get, read_reply, running
+from tests.system.cluster_harness import ClusterNode, encode, get, read_reply, running
 
 REFUSED = b"-OOM the memory is full"
 
 
-def fill(node: NodeProcess, value: bytes = b"v") -> None:
+def fill(node: ClusterNode, value: bytes = b"v") -> None:
     """Write new keys on one connection, until the node has refused them for a second."""
     request = encode(b"MSET", *(word for at in range(500) for word in (b"######:%d" % at, value)))
     refused = 0
@@ -34,7 +34,7 @@ def fill(node: NodeProcess, value: bytes = b"v") -> None:
     pytest.fail("the node has no limit")
 
 
-def check_calm(node: NodeProcess) -> None:
+def check_calm(node: ClusterNode) -> None:
     """A full node says so, reads and deletes, and takes writes again after a flush."""
     overview = json.loads(get(node, "/v1/overview"))
     report = overview["nodes"][0]["report"]
@@ -69,9 +69,8 @@ def test_a_node_at_its_limit_stays_calm(tmp_path: Path, options: str, value_byte
 
 def test_a_node_stays_within_its_ulimit(tmp_path: Path) -> None:
     with running(tmp_path, ()) as node:
-        assert node.process is not None
         # The libraries of numpy reserve addresses for each core.
-        idle_kib = int(Path(f"/proc/{node.process.pid}/status").read_text().split("VmData:")[1].split()[0])
+        idle_kib = int(Path(f"/proc/{node.pid}/status").read_text().split("VmData:")[1].split()[0])
     script = f'ulimit -d $(({idle_kib} + 64000)) && exec "$@"'
     with running(tmp_path, (), "sh", "-c", script, "sh") as node:
         fill(node)

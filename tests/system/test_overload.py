@@ -16,11 +16,11 @@ import redis
 from benchmarks.compare.cold_data import drop_from_page_cache
 from benchmarks.compare.overload import burst, requests_of
 from sadik.testing import Cluster
-from tests.system.harness import get
+from tests.system.cluster_harness import get
 
 
 def major_faults(node):
-    with open(f"/proc/{node.process.pid}/task/{node.process.pid}/stat") as file:
+    with open(f"/proc/{node.pid}/task/{node.pid}/stat") as file:
         return int(file.read().rpartition(")")[2].split()[9])
 
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.cluster_harness import free_ports, wait_until
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import ClusterNode, free_ports, wait_until
 
 
 def full() -> None:
@@ -41,7 +40,7 @@ def test_node_runs_whatever_standard_error_does(tmp_path: Path, spoil: Callable[
     for listener, port in (("--resp", resp), ("--http", http), ("--peer", peer)):
         command += [listener, f"127.0.0.1:{port}"]
     with subprocess.Popen(command, preexec_fn=spoil) as process:
-        node = NodeProcess(str(tmp_path), process=process, resp_port=resp)
+        node = ClusterNode("", tmp_path, process=process, resp_port=resp)
 
         try:
             wait_until(lambda: node.command(b"SET", b"k", b"v") == b"+OK", 30, "a write is acknowledged")

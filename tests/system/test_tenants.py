@@ -13,8 +13,7 @@ from types import TracebackType
 
 import pytest
 
-from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
-from tests.system.harness import encode, read_reply
+from tests.system.cluster_harness import Cluster, ClusterNode, encode, read_reply, wait_until
 
 pytestmark = pytest.mark.deep
 

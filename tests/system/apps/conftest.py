@@ -15,8 +15,7 @@ import redis
 from tests.api.resp_harness import REDIS_SERVER, running_redis
 from tests.system import processes
 from tests.system.apps.programs import PROGRAMS, fetch
-from tests.system.cluster_harness import Cluster, wait_until
-from tests.system.harness import NodeProcess
+from tests.system.cluster_harness import Cluster, lone_node, wait_until
 
 HOST = "127.0.0.1"
 
@@ -28,7 +27,7 @@ def needs_package(name: str) -> pytest.MarkDecorator:
 
 @contextmanager
 def one_node(directory: Path) -> Iterator[int]:
-    node = NodeProcess(str(directory / "data")).start()
+    node = lone_node(directory / "data")
     try:
         yield node.resp_port
     finally:
