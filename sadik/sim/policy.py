@@ -19,8 +19,11 @@ class Policy:
     """
 
     def choose(self, replicas: Sequence[str]) -> str | None:
-        """Choose the replica that a routed client asks first. None leaves the choice to the client."""
-        return None
+        """Choose the replica that a routed client asks first. None leaves the choice to the client.
+
+        The client also makes its own choice if this method is not overridden.
+        """
+        return replicas[0]
 
     def answered(self, node: str, time_ms: float) -> None:
         """Called when a client gets a node's reply, or gives up on it."""
@@ -44,6 +47,11 @@ class Policy:
     def repairs(self) -> bool:
         """Whether a node repairs the replicas that a batch of reads has found behind."""
         return True
+
+
+def overrides(policy: Policy, method: str) -> bool:
+    """Whether the policy's class or the instance replaces a method of ``Policy``."""
+    return getattr(getattr(policy, method), "__func__", None) is not getattr(Policy, method)
 
 
 class _Hedging(ReplicaSelection):
@@ -71,9 +79,9 @@ def node_policies(policies: Policies, policy: Policy | None) -> tuple[Policies, 
     policies, policy = deepcopy((policies, policy))
     if policy is None:
         return policies, None
-    if getattr(policy.hedge_ms, "__func__", None) is not Policy.hedge_ms:
+    if overrides(policy, "hedge_ms"):
         policies = policies.adding(replica_selection=_Hedging(policy))
-    if getattr(policy.repairs, "__func__", None) is not Policy.repairs:
+    if overrides(policy, "repairs"):
         policies = policies.adding(read_repair=_Repairing(policy))
     return policies, policy.gathers
 

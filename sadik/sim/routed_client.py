@@ -15,7 +15,7 @@ from sadik.client.replies import encode
 from sadik.env.entropy import Entropy
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.settings import Address
-from sadik.sim.policy import Policy
+from sadik.sim.policy import Policy, overrides
 
 _FAR_S: Final = 0.01
 """Above this RTT, opening connections on demand would distort the latencies of a short run."""
@@ -82,8 +82,10 @@ class RoutedClient(Cluster):
         return request.tried[-1], request.reply
 
     def _choose(self, operation: Operation) -> Pool:
+        if operation.tried or not overrides(self._policy, "choose"):
+            return super()._choose(operation)
         replicas = {str(place.node): place.address for place in self._primaries(operation) if place.address}
-        if operation.tried or not replicas or (chosen := self._policy.choose(list(replicas))) is None:
+        if not replicas or (chosen := self._policy.choose(list(replicas))) is None:
             return super()._choose(operation)
         if chosen not in replicas:
             raise InvalidRequest(f"the policy chose {chosen!r}, which is none of {', '.join(replicas)}")

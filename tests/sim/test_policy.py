@@ -52,6 +52,28 @@ def test_a_client_asks_the_replica_that_its_policy_chooses() -> None:
         measure(story, steady(nodes=5), policy=Other())
 
 
+def test_the_base_class_returns_a_replica_but_only_an_override_replaces_the_clients_choice() -> None:
+    class Delegating(Policy):
+        def choose(self, replicas: Sequence[str]) -> str | None:
+            return super().choose(replicas)
+
+    class Abstaining(Policy):
+        def choose(self, replicas: Sequence[str]) -> None:
+            return None
+
+    async def story(bed: Testbed) -> list[str]:
+        load = await bed.load(Mixed(reads=1, keys=1), per_s=100, seconds=0.3, clients=6, through="layout")
+        return list(load.reads.by_node())
+
+    assert Delegating().choose(["b", "a"]) == "b"
+    none, base, abstaining, delegating = (
+        measure(story, steady(nodes=3), policy=policy)
+        for policy in (None, Policy(), Abstaining(), Delegating())
+    )
+    assert none == base == abstaining
+    assert len(none) > len(delegating) == 1
+
+
 @pytest.mark.parametrize(("policy", "behind"), [(Policy(), 0), (Other(), 1)])
 def test_reads_repair_if_the_policy_says_so(policy: Policy, behind: int) -> None:
     async def story(bed: Testbed) -> int:
