@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections import Counter
 from contextlib import closing
 from itertools import count, islice
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from sadik.sim.laws.verdict import Verdict
 
 _MINUTES: Final = 10.0
+_LOG_INTERVAL_NS: Final = 60 * 10**9
 _FIRST_SEED_MAX: Final = 10**12
 
 
@@ -68,6 +70,13 @@ class PassedSeeds(msgspec.Struct):
     metavar="N",
     help="Number of worker processes.  [default: 1]",
 )
+@click.option(
+    "--cpu-limit",
+    type=click.IntRange(0, 10**6),
+    default=300,
+    metavar="SECONDS",
+    help="Fail a seed that uses more CPU time; 0 for no limit.  [default: 300]",
+)
 @click.option("--only-sites", is_flag=True, help="Skip the seeds that draw no multi-site buckets.")
 @click.option("--only-absent", is_flag=True, help="Skip the seeds in which no node is absent throughout.")
 @click.option("--fail-fast", is_flag=True, help="Stop at the first violation.")
@@ -81,6 +90,7 @@ def campaign(
     first_seed: int | None,
     passed_file: str | None,
     jobs: int,
+    cpu_limit: int,
     only_sites: bool,
     only_absent: bool,
     fail_fast: bool,
@@ -101,22 +111,28 @@ def campaign(
     first_seed = _first_seed(passed_file) if first_seed is None else first_seed
     minutes = _MINUTES if minutes is None and seeds is None else minutes
     clock, summary = SystemClock(), Summary()
-    began_ns = clock.monotonic_ns()
+    began_ns = logged_ns = clock.monotonic_ns()
     chosen = (seed for seed in count(first_seed) if not only_sites or is_across_sites(seed))
     chosen = (seed for seed in chosen if not only_absent or has_absence(seed))
-    results = verdicts(islice(chosen, seeds), jobs)
+    results = verdicts(islice(chosen, seeds), jobs, cpu_limit)
     with interruptible() as interrupted, progress_bar(as_json) as progress, closing(results):
         bar = progress.add_task("seeds", total=seeds, note="")
         for verdict in results:
             summary.add(verdict)
-            if not (verdict.clean or as_json):
+            if not verdict.clean:
                 law, text = verdict.violations[0]
-                print(f"{PROGRAM} sim trial {verdict.seed}\n  {law}: {text}", flush=True)
+                stream = sys.stderr if as_json else sys.stdout
+                print(f"{PROGRAM} sim trial {verdict.seed}\n  {law}: {text}", file=stream, flush=True)
+            if progress.disable and clock.monotonic_ns() - logged_ns >= _LOG_INTERVAL_NS:
+                logged_ns = clock.monotonic_ns()
+                _log_progress(summary, seeds)
             progress.update(bar, advance=1, note=f"{len(summary.failed)} failed", refresh=True)
             is_late = minutes is not None and clock.monotonic_ns() - began_ns > minutes * 60e9
             if interrupted or is_late or (fail_fast and summary.failed):
                 break
     print(json.dumps(_document(summary, first_seed), indent=2) if as_json else _report(summary, first_seed))
+    if interrupted or summary.seeds < (seeds or 0):
+        _log_progress(summary, seeds)
     if passed_file is not None and not summary.failed:
         write_file(
             "--passed", passed_file, msgspec.json.encode(PassedSeeds(first_seed, summary.seeds)) + b"\n"
@@ -124,6 +140,14 @@ def campaign(
     if interrupted:
         raise click.Abort
     return EXIT_FAILED if summary.failed else EXIT_OK
+
+
+def _log_progress(summary: Summary, seeds: int | None) -> None:
+    line = f"{counted(summary.seeds, 'seed')} done, {len(summary.failed)} failed"
+    if summary.seeds != seeds:
+        line += f"; continue with --first-seed {summary.next_seed}"
+        line += f" --seeds {seeds - summary.seeds}" if seeds else ""
+    print(line, file=sys.stderr, flush=True)
 
 
 def _first_seed(passed_file: str | None) -> int:
@@ -140,6 +164,7 @@ def _document(summary: Summary, first_seed: int) -> dict[str, Any]:
     return {
         "first_seed": first_seed,
         "seeds": summary.seeds,
+        "next_seed": summary.next_seed,
         "cpu_s": summary.cpu_s,
         "failed": [_verdict_document(verdict) for verdict in summary.failed],
         "counted": dict(summary.counted),
@@ -225,10 +250,13 @@ def trial(
         print(json.dumps(_verdict_document(verdict), indent=2))
     else:
         story = plan.lines()
-        verdict = simulate(plan, story.append, messages=messages)
-        story += [f"counted, {law}: {text}" for law, text in verdict.counted]
-        story += [f"violation, {law}: {text}" for law, text in verdict.violations] or ["no violation"]
-        print("\n".join(story))
+        try:
+            verdict = simulate(plan, story.append, messages=messages)
+            story += [f"counted, {law}: {text}" for law, text in verdict.counted]
+            story += [f"violation, {law}: {text}" for law, text in verdict.violations] or ["no violation"]
+        finally:
+            # A trial that crashes, or spins until Ctrl-C, still shows how it got there.
+            print("\n".join(story))
     return EXIT_OK if verdict.clean else EXIT_FAILED
 
 

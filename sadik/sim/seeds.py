@@ -2,40 +2,67 @@
 
 from __future__ import annotations
 
-import gc
-from collections import deque
 from collections.abc import Callable, Generator, Iterable
-from itertools import islice
-from typing import Final, TypeVar
+from typing import Final, NoReturn, TypeVar
 
-from sadik.env.processes import ProcessPool
+from sadik.env.processes import Worker, first_finished
 
 RECHECK_EVERY: Final = 100
 """Campaigns run the multiples of this number twice, to check that runs are deterministic."""
-_QUEUED_PER_JOB: Final = 32
+_AHEAD_PER_JOB: Final = 128
+"""The most results that wait for an earlier seed."""
+_SEEDS_PER_WORKER: Final = 250
+"""A worker is replaced after this many seeds, which frees its caches and any leaked memory."""
 
 _Result = TypeVar("_Result")
 
 
-def run_seeds(run: Callable[[int], _Result], seeds: Iterable[int], jobs: int) -> Generator[_Result]:
-    """Yield the results in the order of the seeds, which may be endless. Closing cancels the rest."""
-    if jobs <= 1:
-        _freeze_heap()
+def _raise(seed: int, error: Exception) -> NoReturn:
+    error.add_note(f"in seed {seed}")
+    raise error
+
+
+def run_seeds(
+    run: Callable[[int], _Result],
+    seeds: Iterable[int],
+    jobs: int,
+    cpu_limit_s: float = 0,
+    on_error: Callable[[int, Exception], _Result] = _raise,
+) -> Generator[_Result]:
+    """Yield the results in the order of the seeds, which may be endless. Closing cancels the rest.
+
+    Args:
+        cpu_limit_s: The CPU time for each seed, or 0 for no limit. One job without a limit needs no worker.
+        on_error: Gives the result of a seed whose worker raised an exception, died or exceeded the limit.
+    """
+    if jobs <= 1 and not cpu_limit_s:
         yield from map(run, seeds)
         return
-    seeds = iter(seeds)
-    with ProcessPool(jobs, _freeze_heap) as pool:
-        queued = deque(pool.submit(run, seed) for seed in islice(seeds, _QUEUED_PER_JOB * jobs))
-        try:
-            while queued:
-                yield queued.popleft().result()
-                queued.extend(pool.submit(run, seed) for seed in islice(seeds, 1))
-        finally:
-            for future in queued:
-                future.cancel()
-
-
-def _freeze_heap() -> None:
-    """Hide all existing objects from the garbage collector, so that its passes stay short."""
-    gc.collect()
-    gc.freeze()
+    tasks, yielded = enumerate(seeds), 0
+    idle: list[Worker[_Result]] = []
+    busy: dict[Worker[_Result], tuple[int, int]] = {}
+    done: dict[int, tuple[int, _Result | Exception]] = {}
+    try:
+        while True:
+            while len(busy) < jobs and len(done) < _AHEAD_PER_JOB * jobs and (task := next(tasks, None)):
+                worker = idle.pop() if idle else Worker(run, cpu_limit_s)
+                busy[worker] = task
+                worker.call(task[1])
+            if yielded in done:
+                seed, result = done.pop(yielded)
+                yield on_error(seed, result) if isinstance(result, Exception) else result
+                yielded += 1
+            elif busy:
+                worker = first_finished(busy)
+                result = worker.result()
+                position, seed = busy.pop(worker)
+                done[position] = seed, result
+                if isinstance(result, Exception) or worker.calls >= _SEEDS_PER_WORKER:
+                    worker.close()
+                else:
+                    idle.append(worker)
+            else:
+                return
+    finally:
+        for worker in (*idle, *busy):
+            worker.close()

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
+from itertools import repeat
 
 import pytest
 
 from sadik.cli.main import main
-from sadik.sim.laws import campaign
+from sadik.sim import seeds
+from sadik.sim.laws import campaign, simulated
 from sadik.sim.laws.verdict import Finding, Law, Verdict
 
 PLAN = {"seed": 1, "nodes": 1, "buckets": [{"name": "app", "workloads": ["locks"]}], "episodes": []}
@@ -26,6 +30,8 @@ def sim(capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
     def run(*arguments):
+        if arguments[0] == "campaign" and "--cpu-limit" not in arguments:
+            arguments += ("--cpu-limit", 0)  # Runs the seeds in this process.
         code = main(["sim", *map(str, arguments)])
         return code, "".join(capsys.readouterr())
 
@@ -88,3 +94,77 @@ def test_a_campaign_of_absences_skips_the_other_seeds(sim, monkeypatch):
     monkeypatch.setattr(campaign, "try_seed", lambda seed: tried.append(seed) or Verdict(seed))
     assert sim("campaign", "--first-seed", 0, "--seeds", 20, "--only-absent")[0] == 0
     assert [campaign.draw_trial(seed).absent > 0 for seed in tried] == [True] * 20
+
+
+def misbehave(seed):
+    if seed == 1:
+        sum(repeat(0))  # Spins in native code, where no Python signal handler runs.
+    if seed == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+    if seed == 3:
+        raise KeyError("lost")
+    return Verdict(seed, hash=str(os.getpid()))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("jobs", [1, 2])
+def test_a_campaign_reports_seeds_that_spin_die_or_raise_and_continues(sim, monkeypatch, jobs):
+    monkeypatch.setattr(campaign, "try_seed", misbehave)
+    code, text = sim("campaign", "--first-seed", 0, "--seeds", 6, "--cpu-limit", 1, "--jobs", jobs)
+    _, spun, died, raised = text.split("sadik sim trial ")
+    assert (code, spun[0], died[0], raised[0]) == (1, "1", "2", "3")
+    assert "exceeded the CPU time limit of 1 s" in spun
+    assert "in misbehave" in spun
+    assert "killed by signal 9" in died
+    assert 'raise KeyError("lost")' in raised
+    assert "6 seeds from 0 in 0 s of processor time: 3 failed" in text
+
+
+@pytest.mark.deep
+def test_workers_are_replaced_to_free_their_memory_and_none_outlives_the_campaign(monkeypatch):
+    monkeypatch.setattr(seeds, "_SEEDS_PER_WORKER", 2)
+    results = seeds.run_seeds(misbehave, [4, 5, 6, 1], 1, 1000)
+    first, second, third = (int(next(results).hash) for _ in range(3))
+    results.close()
+    assert first == second != third
+    for process in first, third:
+        with pytest.raises(ProcessLookupError):
+            os.kill(process, 0)
+
+
+def test_an_interrupted_campaign_says_how_to_run_exactly_the_remaining_seeds(sim, monkeypatch):
+    tried = []
+
+    def interrupt_the_second(seed):
+        tried.append(seed)
+        if len(tried) == 2:
+            signal.raise_signal(signal.SIGINT)
+        return Verdict(seed)
+
+    monkeypatch.setattr(campaign, "try_seed", interrupt_the_second)
+    whole = "campaign", "--only-sites", "--first-seed", 0, "--seeds", 5
+    rest = sim(*whole)[1].partition("2 seeds done, 0 failed; continue with ")[2].split()[:4]
+    assert sim(*whole, *rest)[0] == sim(*whole)[0] == 0
+    assert tried[:5] == tried[5:]
+
+
+def test_progress_and_failures_are_logged_beside_the_json(sim, monkeypatch):
+    monkeypatch.setattr("sadik.cli.campaign._LOG_INTERVAL_NS", 0)
+    _, text = sim("campaign", "--first-seed", 12, "--seeds", 2, "--json")
+    document, end = json.JSONDecoder().raw_decode(text)
+    assert document["next_seed"] == 14
+    assert text[end:].strip().splitlines() == [
+        "1 seed done, 0 failed; continue with --first-seed 13 --seeds 1",
+        "sadik sim trial 13",
+        "  2 gone: back",
+        "2 seeds done, 1 failed",
+    ]
+
+
+def test_an_interrupted_trial_prints_its_timeline_so_far(sim, monkeypatch):
+    def spin(plan, tell, messages):
+        tell("n1 retries")
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(simulated, "simulate", spin)
+    assert "n1 retries" in sim("trial", 1)[1]

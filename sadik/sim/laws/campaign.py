@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import MISSING, dataclass, field, fields, replace
@@ -25,6 +26,7 @@ class Summary:
     """
 
     seeds: int = 0
+    next_seed: int = 0
     cpu_s: float = 0.0
     failed: list[Verdict] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
@@ -33,6 +35,7 @@ class Summary:
 
     def add(self, verdict: Verdict) -> None:
         self.seeds += 1
+        self.next_seed = verdict.seed + 1
         self.cpu_s += verdict.cpu_s
         self.counts += verdict.counts
         self.counted.update({law for law, _ in verdict.counted})
@@ -52,9 +55,13 @@ def try_seed(seed: int) -> Verdict:
     return verdict
 
 
-def verdicts(seeds: Iterable[int], jobs: int = 1) -> Generator[Verdict, None, None]:
-    """Yield the verdicts of the seeds in their order. The seeds may be endless."""
-    return run_seeds(try_seed, seeds, jobs)
+def verdicts(seeds: Iterable[int], jobs: int = 1, cpu_limit_s: float = 0) -> Generator[Verdict, None, None]:
+    """Yield the verdicts of the seeds in their order. The arguments are those of ``run_seeds``."""
+    return run_seeds(try_seed, seeds, jobs, cpu_limit_s, _crash_verdict)
+
+
+def _crash_verdict(seed: int, error: Exception) -> Verdict:
+    return Verdict(seed, [Finding(Law.NO_BUG, "".join(traceback.format_exception_only(error)).strip())])
 
 
 def shrink(plan: TrialPlan, run: Callable[[TrialPlan], Verdict] = simulate) -> TrialPlan:
