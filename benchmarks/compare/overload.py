@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 from urllib.request import Request, urlopen
 
+from benchmarks.compare.baseline import without_drift
 from benchmarks.compare.servers import redis, sadik
 from sadik.client.replies import encode
 from sadik.env.platforms import raise_open_files
@@ -138,12 +139,16 @@ class Burst(NamedTuple):
     outcomes: dict[str, int]
 
 
+def capacity_of(clients: Clients, seconds: float) -> float:
+    clients.run(seconds / 10, clients=60)
+    return max(1, clients.run(seconds / 4, clients=60))
+
+
 def burst(
     ports: Sequence[int], requests: Sequence[bytes], factor: float, retries: int, seconds: float
 ) -> Burst:
     with closing(Clients(ports, requests)) as clients:
-        clients.run(seconds / 10, clients=60)
-        capacity = max(1, clients.run(seconds / 4, clients=60))
+        capacity = capacity_of(clients, seconds)
         clients.outcomes.clear()
         rates = [clients.run(seconds / 2, rate=factor * capacity, retries=retries) for _ in range(2)]
         outcomes = dict(clients.outcomes)
@@ -153,6 +158,23 @@ def burst(
             if rate + 2 >= 0.9 * capacity / 3 and clients.outcomes["ok"] >= 0.9 * clients.outcomes.total():
                 return Burst(capacity, rates[1] / capacity, slot * SLOT_S, outcomes)
         return Burst(capacity, rates[1] / capacity, math.inf, outcomes)
+
+
+def steady_burst(
+    ports: Sequence[int], requests: Sequence[bytes], factor: float, retries: int, seconds: float
+) -> Burst:
+    """Repeat a burst until the capacity is the same before, during and after it."""
+
+    def measure() -> tuple[Burst, list[float]]:
+        result = burst(ports, requests, factor, retries, seconds)
+        capacities = [result.capacity, result.capacity * max(1, result.share)]
+        # A failure to recover is a result, which a repetition must not hide.
+        if result.recovery_s < math.inf:
+            with closing(Clients(ports, requests)) as clients:
+                capacities.append(capacity_of(clients, seconds))
+        return result, capacities
+
+    return without_drift(measure)
 
 
 @contextmanager
@@ -194,7 +216,7 @@ def main() -> None:
         with servers(load, options.valkey) as (ports, requests):
             for factor in options.factors:
                 for retries in options.retries:
-                    one = burst(ports, requests, factor, retries, options.seconds)
+                    one = steady_burst(ports, requests, factor, retries, options.seconds)
                     print(
                         f"{load}, {factor:g} x {one.capacity:.0f} a second, {retries} retries: "
                         f"{one.share:.0%} in time, normal after {one.recovery_s} s; {one.outcomes}",

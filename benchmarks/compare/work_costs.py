@@ -27,6 +27,7 @@ from urllib.request import urlopen
 import numpy as np
 from prometheus_client.parser import text_string_to_metric_families
 
+from benchmarks.compare.baseline import without_drift
 from benchmarks.compare.cluster_sizes import processor_seconds
 from benchmarks.compare.servers import build_load_generator, sadik
 from sadik.sim.latency import Constant
@@ -131,8 +132,16 @@ def simulated(costs: Costs, nodes: int, per_s: float) -> tuple[float, float, flo
 def check(program: str, directory: str, nodes: int, costs: Costs, seconds: float) -> None:
     with pinned(f"{directory}/check-{nodes}", nodes) as (ports, _):
         load(program, ports, 0.3, CHECKED)
-        low, peak, high = sorted(load(program, ports, seconds, CHECKED)["ops_per_s"] for _ in range(3))
-        parts = {one: load(program, ports, seconds, CHECKED, one * peak) for one in (0.5, 0.8, 0.95)}
+
+        def peaks() -> list[float]:
+            return sorted(load(program, ports, seconds, CHECKED)["ops_per_s"] for _ in range(3))
+
+        def below_peak() -> tuple[tuple[list[float], dict[float, dict[str, float]]], list[float]]:
+            before = peaks()
+            parts = {one: load(program, ports, seconds, CHECKED, one * before[1]) for one in (0.5, 0.8, 0.95)}
+            return (before, parts), [before[1], peaks()[1]]
+
+        (low, peak, high), parts = without_drift(below_peak)
     costs = costs if nodes <= len(CORES) else costs.times(nodes)
     expected = simulated(costs, nodes, 1e7)[0]
     print(f"{nodes} nodes, peak: real {peak:,.0f}/s ({low:,.0f} to {high:,.0f}), simulated {expected:,.0f}/s")

@@ -17,7 +17,7 @@ from pathlib import Path
 from benchmarks.results import machine, page
 from benchmarks.results.sections import SECTIONS, Effort
 
-TRIAL = Effort(rounds=1, seconds=0.05, keys=500)
+TRIAL = Effort(rounds=1, seconds=0.05, keys=500, checks_drift=False)
 
 
 def main() -> None:

@@ -83,16 +83,18 @@ def draw_latencies(
 
 def draw_goodput(curves: Mapping[str, Mapping[float, float]]) -> str:
     """A line for each server: its answers in time by its offered load, both in units of its capacity."""
-    left, bottom, width, height = MARGIN + 44, 250, 90, 150
+    quarters = math.ceil(4 * max(1, *(share for shares in curves.values() for share in shares.values())))
+    left, bottom, width, height = MARGIN + 44, 250, 90, 200 * 4 / quarters
     shapes = [
         label(
             MARGIN, MARGIN + 8, "Requests answered in time, against the offered load. 100% is the capacity."
         )
     ]
-    for share in (0, 0.5, 1):
+    for share in (quarter / 4 for quarter in range(quarters + 1)):
         shapes.append(label(MARGIN, bottom - share * height + 4, f"{share:.0%}"))
         shapes.append(f'<path d="M{left} {bottom - share * height:.0f}h{5 * width}" stroke="#eef0f2"/>')
     shapes += [label(left + factor * width - 16, bottom + 18, f"{factor:.0%}") for factor in range(1, 6)]
+    ends = []
     for row, (name, shares) in enumerate(curves.items()):
         places = [
             (left + factor * width, bottom - share * height) for factor, share in {0: 0, **shares}.items()
@@ -102,7 +104,11 @@ def draw_goodput(curves: Mapping[str, Mapping[float, float]]) -> str:
             OTHER_COLOUR if row else SADIK_COLOUR,
         )
         shapes.append(f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="3"/>')
-        shapes.append(label(places[-1][0] + 8, places[-1][1], name, bold=True))
+        ends.append((places[-1][1], name))
+    y = 0.0
+    for end_y, name in sorted(ends):
+        y = max(end_y, y + ROW_HEIGHT)
+        shapes.append(label(left + 5 * width + 8, y, name, bold=True))
     return page(left + 5 * width + NAME_WIDTH + MARGIN, bottom + 2 * MARGIN, shapes)
 
 

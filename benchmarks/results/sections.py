@@ -46,6 +46,7 @@ class Effort:
     rounds: int
     seconds: float
     keys: int = KEYS
+    checks_drift: bool = True
     before_run: Callable[[], object] = lambda: None
 
     def medians(self, contenders: Mapping[str, Callable[[], float]]) -> dict[str, float]:
@@ -256,12 +257,14 @@ def hot_paths(effort: Effort) -> Section:
 
 def overloads(effort: Effort) -> Section:
     curves, rows = {}, []
+    burst = overload.steady_burst if effort.checks_drift else overload.burst
     for name, program in [("Sadik", ""), list(machine.other_servers().items())[-1]]:
         with overload.servers("scripts", program) as (ports, requests):
-            bursts = {one: overload.burst(ports, requests, one, 0, 8 * effort.seconds) for one in OFFERED}
+            bursts = {one: burst(ports, requests, one, 0, 8 * effort.seconds) for one in OFFERED}
         curves[name] = {factor: one.share for factor, one in bursts.items()}
         cells = [f"{one.share:.0%}; {one.recovery_s:g} s" for one in bursts.values()]
-        rows.append([name, f"{rounded(bursts[1].capacity):,.0f}", *cells])
+        capacity = statistics.median(one.capacity for one in bursts.values())
+        rows.append([name, f"{rounded(capacity):,.0f}", *cells])
     head = ["answered in time; recovery", "capacity per second", *(f"{factor:g} ×" for factor in OFFERED)]
     text = f"![Answered against offered load, as in the table below](overload.svg)\n\n{table(head, rows)}"
     return Section(text, {"overload.svg": plot.draw_goodput(curves)})
