@@ -77,7 +77,7 @@ QUEUES = Finding(
 )
 FAILURES = Finding("compare", ("workload=GET,INCR", "fault=kill,freeze", "takeover_ms=100,1000"), {})
 SIZES = Finding("vnodes", ("nodes=4,24,100",), {})
-FINDINGS = (VNODES, RACKS, PARTITIONS, LINKS, COMMANDS, QUEUES, STALENESS, EXACT, FAILURES, SIZES)
+FINDINGS = (VNODES, SIZES, RACKS, PARTITIONS, LINKS, COMMANDS, QUEUES, STALENESS, EXACT, FAILURES)
 
 if __name__ == "__main__":
     for finding in [one for one in FINDINGS if one.plots]:

@@ -51,12 +51,12 @@ def test_page_has_each_command_and_plot():
 def test_vnodes(tmp_path):
     table = measured(findings.VNODES, 0.2, tmp_path)
     default, few = row_of(table, placement="balanced"), row_of(table, placement="copysets", vnodes=4)
-    said("it fills all nodes equally and repairs fastest")
+    said("it fills all nodes equally at every cluster size. It also repairs fastest")
     assert default["fullest"] == 1
     assert default["repair_minutes"] == min(table.column("repair_minutes"))
 
     least, fullest = said(
-        "use # vnodes or more,** because the fullest node then holds less than # times the mean"
+        "use # vnodes or more,** because the fullest of twelve nodes then holds less than # times the mean"
     )
     tokens = table.select(placement="tokens")
     by_vnodes = dict(zip(tokens.column("vnodes"), tokens.column("fullest"), strict=True))
@@ -155,6 +155,16 @@ def test_notebook_runs_in_a_jupyter_kernel_and_its_answer_holds(tmp_path, monkey
 def rows_below(title: str) -> list[list[str]]:
     table = PAGE[PAGE.index(f"| {title} |") :].partition("\n\n")[0]
     return [line.strip("| ").replace("`", "").split(" | ") for line in table.splitlines()[2:]]
+
+
+def test_the_advice_on_vnodes_agrees_with_the_table_of_cluster_sizes():
+    rows = {int(nodes): [*map(number, cells)] for nodes, *cells in rows_below("nodes")}
+    (largest,) = said("repairs fastest up to # nodes")
+    for nodes, (_, _, fullest, *repair_minutes) in rows.items():
+        assert fullest == 1
+        assert (repair_minutes[-1] == min(repair_minutes)) == (nodes <= largest)
+    nodes, with_many, with_one = said("at # nodes these ratios are # and #")
+    assert rows[nodes][:2] == [with_one, with_many]
 
 
 @pytest.mark.deep
