@@ -16,7 +16,7 @@ from sadik.cli.sim import play_file, progress_bar
 from sadik.cli.tables import table
 from sadik.plurals import counted
 from sadik.sim.scenario import parse
-from tests.mutants.catalogue import MUTANTS, by_name, chosen
+from tests.mutants.catalogue import MUTANTS, WITHOUT, by_name, chosen
 from tests.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_by_name
 from tests.mutants.mutant import Mutant
 
@@ -27,8 +27,9 @@ from tests.mutants.mutant import Mutant
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, metavar="N", help="Processes.")
 @click.option("--scenario", metavar="FILE", help="Play this with one mutant, in the place of seeds.")
 @click.option("--record", metavar="FILE", help="Write a run file of the scenario, for `sadik sim view`.")
+@click.option("--list", "lists", is_flag=True, help="Describe the bugs without running them.")
 def mutants(
-    names: tuple[str, ...], seeds_max: int, jobs: int, scenario: str | None, record: str | None
+    names: tuple[str, ...], seeds_max: int, jobs: int, scenario: str | None, record: str | None, lists: bool
 ) -> None:
     """Plant each known bug, and run seeds until a checker notices it; exit code 1 if one survives."""
     try:
@@ -36,6 +37,10 @@ def mutants(
     except KeyError as error:
         shown = ", ".join(f'"{one.name}"' for one in MUTANTS)
         raise click.UsageError(f"there is no mutant {error.args[0]!r}; there are {shown}") from None
+    if lists:
+        unplanted = [f"{row}: not planted\n  {reason}" for row, reason in WITHOUT.items() if not names]
+        print(*map(_description, wanted), *unplanted, sep="\n\n")
+        return
     if scenario is not None:
         if len(wanted) != 1:
             found = ", ".join(f'"{one.name}"' for one in wanted if names)
@@ -59,6 +64,12 @@ def mutants(
     for part in _tables([hunts[one.name] for one in wanted]):
         console.print(part)
     sys.exit(0 if all(one.caught for one in hunts.values()) else 1)
+
+
+def _description(mutant: Mutant) -> str:
+    seeds = [f"{', '.join(mutant.caught_by)} in {', '.join(mutant.profiles)}"] if mutant.caught_by else []
+    noticed_by = "; ".join([*seeds, *mutant.claims])
+    return f"{', '.join(mutant.rows)}: {mutant.name}\n  {mutant.story}\n  Noticed by: {noticed_by}"
 
 
 def _is_noticed(mutant: Mutant, path: str, record: str | None) -> bool:

@@ -47,7 +47,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
 )
 
 ROWS: Final = tuple(f"Z{number}" for number in range(1, 27))
-"""Historic bugs, as the list of them numbers them (``docs/inside/planted-bugs.md``)."""
+"""The labels of the bugs that other stores have had."""
 
 WITHOUT: Final[dict[str, str]] = {
     "Z6": "riak_kv#1754, a PUT that is forwarded twice because nodes disagree on the ring. Sadik cannot have "

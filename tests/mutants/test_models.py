@@ -145,3 +145,9 @@ def test_a_scenario_is_recorded_with_a_bug_and_its_page_labels_the_stale_read(tm
     assert (code, "goes the same way" in told, "stale" in told) == (1, True, False)
     code, told = played("Z16")
     assert (code, "--scenario needs one --mutant" in told) == (2, True)
+
+
+def test_the_list_describes_planted_and_unplanted_bugs() -> None:
+    bug, listed = by_name("a read is answered too early"), CliRunner().invoke(mutants, ["--list"]).output
+    assert f"{bug.name}\n  {bug.story}\n  Noticed by: {bug.caught_by[0]}" in listed
+    assert "Z6: not planted" in listed
