@@ -3,8 +3,8 @@ this machine, now.
 
 N=3, R=2, W=2, ``--sync interval``; 100-byte values, 16-byte keys, 100,000 of them; connections are spread
 over all nodes. Each round starts a cluster of each size, the other way round every other time, fills it, and
-loads it with SETs and GETs, alone and sixteen at a time. With ``--updates`` the load is the updates of
-redis_types.py, in pipelines of sixteen. Each round divides the rate of a size by the rate of the first size.
+loads it with SETs and GETs, alone and sixteen at a time. With ``--updates`` the load is five kinds of
+updates, in pipelines of sixteen. Each round divides the rate of a size by the rate of the first size.
 The table has the median of these ratios, and the processor time that all nodes spend on one operation.
 
 More nodes on the same cores cannot do more: a ratio of 1 says that an operation costs the same whatever the
@@ -27,11 +27,16 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
-from benchmarks.compare.redis_types import UPDATES, Load
-from benchmarks.compare.servers import DEPTHS, Loads, fill, sadik
+from benchmarks.compare.servers import DEPTHS, KEYS, Load, Loads, fill, sadik
 
 PLAIN = [Load(mode, depth) for mode in ("set", "get") for depth in DEPTHS]
-UPDATING = [Load(words, 16, keys=keys) for words, keys in UPDATES.values()]
+UPDATING = [
+    Load("INCR counter:%", 16),
+    Load("SETNX claimed:% @", 16, keys=10_000 * KEYS),  # Hardly any key is drawn twice.
+    Load("APPEND text:% x", 16),
+    Load("HSET hash:% field @", 16),
+    Load("ZINCRBY ranks:% 1 member", 16),
+]
 
 
 class Run(NamedTuple):

@@ -1,6 +1,6 @@
 """Question: what do lists cost? Three Sadik nodes beside redis-server with two replicas, on this machine.
 
-Servers, connections and rounds are those of redis_types.py. All connections use one list.
+Servers and connections are those of servers.py. All connections use one list.
 The way of a job is the time from LPUSH at one node until a client that waits at another node has the job.
 
     python -m benchmarks.compare.redis_lists [--rounds 3] [--seconds 1] [--elements 1000000]
@@ -9,19 +9,44 @@ The way of a job is the time from LPUSH at one node until a client that waits at
 from __future__ import annotations
 
 import argparse
+import contextlib
 import statistics
+import tempfile
 import time
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 import redis as client_library
 from rich.console import Console
+from rich.progress import Progress
+from rich.table import Table
 
-from benchmarks.compare.redis_types import PORTION, Load, Pair, measure, table_of
+from benchmarks.compare.servers import Figures, Load, Loads, fill, redis, sadik
 
+PORTION = 1000
 JOBS = 300
 REDIS_POPS_A_SECOND = 2_000_000
 """More than Redis can do. Its queue gets so many elements, because a pop from an empty list is cheap."""
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Two loads whose rates are compared."""
+
+    what: str
+    load: Load
+    other: Load
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """The median rates of a pair of loads, and the median of their ratios."""
+
+    what: str
+    depth: int
+    ours: float
+    theirs: float
+    ratio: float
 
 
 def pairs() -> list[Pair]:
@@ -40,8 +65,8 @@ def pairs() -> list[Pair]:
 
 def fill_list(port: int, elements: int) -> None:
     with client_library.Redis("127.0.0.1", port, socket_timeout=60) as client:
-        for _ in range(0, elements, PORTION // 10):
-            client.rpush("long", *[b"job"] * (PORTION // 10))
+        for _ in range(0, elements, PORTION):
+            client.rpush("long", *[b"job"] * PORTION)
 
 
 def way_of_a_job_ms(pushed_at: int, awaited_at: int) -> float:
@@ -61,6 +86,47 @@ def way_of_a_job_ms(pushed_at: int, awaited_at: int) -> float:
     pusher.disconnect()
     waiter.disconnect()
     return 1000 * statistics.median(times)
+
+
+def measure(
+    wanted: list[Pair], prepare: Callable[[Sequence[int], Sequence[int]], None], rounds: int, seconds: float
+) -> list[Comparison]:
+    """Each load once a round, in turn; every other round in reverse.
+
+    Args:
+        prepare: Gets the ports of Redis and of Sadik before the first round.
+    """
+    loads = list(dict.fromkeys(load for pair in wanted for load in (pair.load, pair.other)))
+    found: dict[Load, list[Figures]] = {load: [] for load in loads}
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        generator = Loads(directory, seconds)
+        theirs = stack.enter_context(redis(directory))
+        ours, _ = stack.enter_context(sadik(directory))
+        progress = stack.enter_context(Progress(console=Console(stderr=True), transient=True))
+        steps = progress.add_task("rounds", total=rounds * len(loads))
+        fill(generator, ours)
+        prepare(theirs, ours)
+        for number in range(rounds):
+            for load in loads[:: -1 if number % 2 else 1]:
+                ports = theirs if load.theirs else ours
+                found[load].append(generator.run(ports, load.command, load.depth, keys=load.keys))
+                progress.advance(steps)
+    return [compare(pair, found[pair.load], found[pair.other]) for pair in wanted]
+
+
+def compare(pair: Pair, ours: list[Figures], theirs: list[Figures]) -> Comparison:
+    rates = [[run["ops_per_s"] for run in runs] for runs in (ours, theirs)]
+    ratio = statistics.median(one / two for one, two in zip(*rates, strict=True))
+    medians = map(statistics.median, rates)
+    return Comparison(pair.what, pair.load.depth, *medians, ratio)
+
+
+def table_of(results: list[Comparison], rounds: int) -> Table:
+    title = f"requests a second, medians of {rounds} rounds"
+    table = Table("load, compared with", "depth", "Sadik", "other", "ratio", title=title)
+    for one in results:
+        table.add_row(one.what, str(one.depth), f"{one.ours:,.0f}", f"{one.theirs:,.0f}", f"{one.ratio:.2f}")
+    return table
 
 
 def main() -> None:

@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -40,6 +41,21 @@ def build_load_generator(directory: str, *, with_tls: bool = False) -> str:
     flags = ["-DWITH_TLS", "-lssl"] if with_tls else []
     subprocess.run(["cc", "-O2", "-o", program, source, *flags], check=True)
     return program
+
+
+@dataclass(frozen=True)
+class Load:
+    """A command as respbench takes it.
+
+    Attributes:
+        theirs: Whether Redis runs it, rather than Sadik.
+        keys: What random numbers in it stay below.
+    """
+
+    command: str
+    depth: int
+    theirs: bool = False
+    keys: int = KEYS
 
 
 class Loads:
