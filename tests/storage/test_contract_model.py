@@ -13,7 +13,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from sadik.kernels.native.segment import FLAG_DEAD
+from sadik.kernels.reference.segment import FLAG_DEAD
 from sadik.storage.engine import ABSENT, STORED
 from sadik.storage.installed import EngineSetup, open_installed
 from sadik.testing.suites.engine_calls import Item, in_order, read_batch, walk, write_batch
