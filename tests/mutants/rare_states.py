@@ -140,8 +140,10 @@ def a_stand_in_answers_for_another_site() -> Iterator[None]:
     the quorum of that site."""
     with_site = quorum.Tally._with_site
 
-    def of_owner(self: quorum.Tally, sets: int, table: quorum.Table, owner: int, node: int) -> int:
-        return with_site(self, sets, table, owner, owner)
+    def of_owner(
+        self: quorum.Tally, sets: int, table: quorum.Table, partition: int, owner: int, node: int
+    ) -> int:
+        return with_site(self, sets, table, partition, owner, owner)
 
     with replaced(quorum.Tally, "_with_site", of_owner):
         yield
@@ -153,8 +155,10 @@ def a_stand_in_of_the_next_layout_counts_for_no_site() -> Iterator[None]:
     not count its answer towards the quorum of that site."""
     with_site = quorum.Tally._with_site
 
-    def primaries(self: quorum.Tally, sets: int, table: quorum.Table, owner: int, node: int) -> int:
-        return sets if sets == quorum.NEXT else with_site(self, sets, table, owner, node)
+    def primaries(
+        self: quorum.Tally, sets: int, table: quorum.Table, partition: int, owner: int, node: int
+    ) -> int:
+        return sets if sets == quorum.NEXT else with_site(self, sets, table, partition, owner, node)
 
     with replaced(quorum.Tally, "_with_site", primaries):
         yield
