@@ -1,7 +1,7 @@
-"""The batch: operations in columns, from a client's socket, or another node's, to the disk and back.
+"""A batch holds operations in columns, on their way from a client or a peer to the disk and back.
 
-Kernels that work on a batch take it whole. Its columns are bytearrays of one item an operation, in native
-byte order, so engines take them as buffers; nobody may change their length.
+Kernels that work on a batch take it whole. Its columns are bytearrays with one item per operation, in native
+byte order, so engines take them as buffers; callers must not change their length.
 
 A batch is filled (``append``, the parser, or a packet), then *linked* once, and then worked on.
 """
@@ -28,7 +28,7 @@ GET: Final = 0
 SET: Final = 1
 """Replace the value."""
 MERGE: Final = 2
-"""Merge a version set from elsewhere: the payload."""
+"""Merge the payload, a version set from another node."""
 LOOK: Final = 4
 """Read a value's expiry (Unix milliseconds, or -1) and its length, as two int64, but not its bytes."""
 DELETE: Final = 5
@@ -46,7 +46,7 @@ MAKE: Final = 13
 The payload is one byte, the kind of the collection (``typed``).
 """
 CLAIM: Final = 17
-"""A SET of a key without a value. NOTHING where the key has one, and nothing is written."""
+"""SET a key that has no value. Otherwise the status is NOTHING, and nothing is written."""
 APPEND: Final = 21
 """Add the payload to the end of a key's value. The answer is the new length, in decimal digits."""
 SCORE: Final = 25
@@ -148,20 +148,20 @@ class Batch:
     """Operations and their results, in columns.
 
     Args:
-        operations_max, bytes_max: Limits; room is taken as it is needed.
+        operations_max, bytes_max: The batch's limits. Memory is allocated on demand.
     Attributes:
         count, writes: The number of all operations, and of those that write.
         used, longest: The bytes of all names and payloads, and of the longest payload.
         data: Names and payloads, as slices of int64 starts and lengths.
         kinds: uint8. digests: 16 bytes each.
-        ttl_ms: int64: relative time to live of a SET, or of a key that another write begins; -1 for none.
+        ttl_ms: int64: the TTL of a SET, or of a key that another write creates; -1 for none.
         commands: int32: the index of its command in ``resp.FAST_PATH``. A command's first operation
             adds 256 times the number of the command's operations.
         previous: int32: the latest write before it on the same address, -1 for none.
-        latest: int32: the last write of the batch on the same address, itself perhaps, -1 for none.
+        latest: int32: the last write of the batch on the same address, possibly itself; -1 for none.
         places, status: uint8.
-        spaces: uint32. floors: uint64. newest_only: uint8. Of the buckets, by ``set_bucket``.
-        flags: uint8: the engine's, for the sets.
+        spaces: uint32. floors: uint64. newest_only: uint8. ``set_bucket`` fills these three.
+        flags: uint8: the storage engine's flags for the version sets.
         sets, set_offsets: Version sets that writes have made; int64, count + 1.
         before, after: uint64: fingerprints of the version set before and after an operation.
         due: int64: Unix milliseconds at which a value expires in the set that a write has left, where none in
@@ -169,8 +169,10 @@ class Batch:
             ``replica.describe`` finds that a key hides further elements, or holds a hidden total. It is 0 if
             they find that a collection is back whose elements a tombstone had hidden.
         values, value_starts, value_lengths: The results of reads; starts and lengths are int64.
-        spans: (first, stop, bucket) for each stretch of operations in one bucket.
+        spans: (first, stop, bucket) for each range of operations in one bucket.
         errors: The error of each operation with the status FAILED.
+
+    Callers may assign only ``spans`` and ``errors``.
     """
 
     def __init__(self, operations_max: int = _COUNT_LIMIT, bytes_max: int = _COUNT_LIMIT) -> None:
@@ -294,7 +296,7 @@ class Batch:
 
         Call this once, after all digests are set. Nothing can be added afterwards.
 
-        Cost: some 10 ns an operation.
+        Cost: some 10 ns per operation.
         """
         if self._linked:
             raise ValueError("the batch is linked already")
@@ -351,7 +353,7 @@ class Batch:
 
         Args:
             space: The space of the bucket's keys. Elements are in this space with bit 31 set.
-            ttl_ms: The time to live for SETs of keys that have none of their own.
+            ttl_ms: The TTL for SETs of keys that have none of their own.
         """
         self._check()
         self._check_stretch(first, stop)
@@ -424,7 +426,7 @@ class Batch:
         self.set_offsets[:] = column_of("q", offsets)
 
     def drop_sets(self) -> None:
-        """Forget the sets that were made: they are not stored."""
+        """Discard the new version sets, so that they are not stored."""
         self._check()
         self._keep_sets([])
 

@@ -96,7 +96,7 @@ class CollectionIndex:
     Attributes:
         fingerprint: The xor of ``versions.fingerprint`` over all visible elements. It is equal on replicas
             that show the same versions.
-        record: The key's own version set, as ``Index.update`` has met it last; None: it is not known.
+        record: The key's own version set, as ``Index.update`` last saw it; None if unknown.
         record_print: The fingerprint of ``record``; 0 if that is not known.
         is_whole: False while the collection is being loaded from disk. The loader sets it.
         holder: Any object that the owner of the collection attaches; None at first.
@@ -312,10 +312,10 @@ class CollectionIndex:
         values: Buffer,
         value_lengths: Buffer,
     ) -> None:
-        """``put`` of many, in columns as ``Engine.scan_packed`` gives them; lengths are uint32 each.
+        """Apply ``put`` to the columns of ``Engine.scan_packed``. The lengths are uint32 each.
 
         Raises:
-            ValueError: A column is too short. CorruptRecord as ``put``. Those in front were taken.
+            ValueError: A column is too short. CorruptRecord as ``put``. Earlier elements stay loaded.
         Cost: 0.3 us each.
         """
         if count < 0:
@@ -451,8 +451,8 @@ class CollectionIndex:
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, bytes]]]:
         """The next cursor, and about ``count`` >= 1 items from ``cursor`` on. A scan begins and ends at 0.
 
-        An element that is there all the time is in exactly one page. More than ``count`` come where positions
-        are equal.
+        An element that exists throughout the scan is in exactly one page. A page exceeds ``count`` if
+        positions are equal.
         """
         if count < 1:
             raise ValueError("count must be at least 1")
@@ -544,7 +544,7 @@ class CollectionIndex:
 
         Where scores differ, names have no order, and the result is that of Redis: from the first name within
         one bound up to the next one beyond the other bound; with ``reverse`` from the highest rank down. In
-        more than 128 members the begin is found by bisection.
+        more than 128 members the start is found by bisection.
         """
         self._check_sorted()
         names = [name for _, name in self._order]
@@ -636,7 +636,7 @@ class Index:
         return self._members.get(_half(digest))
 
     def prefetch(self, digests: bytes) -> None:
-        """Bring the collections of some packed digests into the processor's cache."""
+        """Bring the collections of some packed digests into the CPU cache."""
         # The reference does nothing, because only the speed of later reads depends on this.
 
     def discard(self, digest: Buffer) -> None:
@@ -645,7 +645,7 @@ class Index:
     def update(self, batch: Batch) -> None:
         """Apply the version sets that a batch has written to the collections in memory.
 
-        Cost: a few nanoseconds an operation, and 0.3 us for each in a collection that is here.
+        Cost: a few nanoseconds per operation, and 0.3 us for each in a collection that is here.
         """
         offsets = numbers(batch.set_offsets, "q")
         for i in range(batch.count if self._members else 0):

@@ -30,7 +30,7 @@ class Deadlines:
         return 24 * len(self._heap)
 
     def add(self, count: int, digests: Buffer, due: Buffer) -> None:
-        """Take in the digests (16 bytes each) whose time (int64 each) is not negative.
+        """Add the digests (16 bytes each) whose time (int64 each) is not negative.
 
         Raises:
             ValueError: A buffer is too short.
@@ -43,7 +43,7 @@ class Deadlines:
                 heappush(self._heap, (times[i], keys[16 * i : 16 * i + 16]))
 
     def take(self, until_ms: int, count: int) -> bytes:
-        """Take out up to ``count`` >= 1 digests whose time is not after ``until_ms``, earliest first."""
+        """Pop up to ``count`` >= 1 digests whose time is not after ``until_ms``, earliest first."""
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
         found: list[bytes] = []

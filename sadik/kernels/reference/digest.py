@@ -38,14 +38,14 @@ _SLOT_BITS: Final = 14
 SLOTS: Final = 1 << _SLOT_BITS
 """The number of slots in Redis Cluster: 16,384."""
 PATHS: Final[tuple[str, ...]] = ("package",)
-"""The code paths that this processor can run, all with equal results. The first is fastest, and in use."""
+"""The code paths that this CPU can run, all with equal results. The first is fastest, and in use."""
 _SHUFFLE: Final = 0x9E3779B97F4A7C16
 _TAGGED_NAME_MAX: Final = 1024
 """The longest address name of a hash tag. A longer tag is ignored."""
 
 
 def use_path(name: str) -> None:
-    """Switch the whole process to one of ``PATHS``, to test or measure the code for other processors.
+    """Switch the whole process to one of ``PATHS``, to test or measure the code for other CPUs.
 
     Raises:
         ValueError: Not one of ``PATHS``.
@@ -99,7 +99,7 @@ def digest_many(
     """Digests of ``count`` slices of one buffer, written to ``out`` one after another.
 
     Slices may overlap and come in any order. Inputs of at most 1024 bytes are hashed eight at a time where
-    the processor can, those of equally many 64-byte blocks together.
+    the CPU can, those of equally many 64-byte blocks together.
 
     Args:
         data: Bytes that hold every slice.
@@ -198,7 +198,7 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
     Args:
         buckets: The buckets with tags or slots, as for ``apply_tags``.
     Raises:
-        InvalidRequest: It is not such a name.
+        InvalidRequest: ``name`` belongs to neither an address nor an element.
     """
     name = bytes(memoryview(name))
     own = _key_bytes(name)

@@ -3,7 +3,7 @@
 A frame, little-endian::
 
     0   length of its messages    u32
-    4   protocol version          u8, 2
+    4   protocol version          u8, 3
     5   zero                      u24
     8   CRC-32C                   u32, of bytes 0 to 8 and the messages
     12  messages, at least one
@@ -48,7 +48,7 @@ _LEAD_BYTES: Final = HEADER_BYTES + MESSAGE_HEAD_BYTES
 
 @dataclass(frozen=True, eq=False)
 class Frame:
-    """One received message; ``payload`` is the receiver's to keep. It unpacks and compares like a tuple."""
+    """One received message; the receiver may keep ``payload``. It unpacks and compares like a tuple."""
 
     kind: int
     request: int
@@ -109,8 +109,8 @@ class Writer:
     Args:
         payload_bytes_max: Longest payload of a message, 0 to ``PAYLOAD_BYTES_LIMIT``.
     Attributes:
-        traffic: Counts what is taken.
-        messages: Added so far.
+        traffic: Counts the frames and bytes that ``take`` returns.
+        messages: The number of messages added so far (read-only).
         held_bytes: Length of what ``take`` would return.
     """
 
@@ -189,8 +189,8 @@ class Reader:
         greetings: The number of first frames that are limited to ``greeting_bytes_max``, because their sender
             is not known yet.
     Attributes:
-        traffic: Counts what is fed.
-        held_bytes: Memory taken for a frame that is not whole.
+        traffic: Counts the frames and bytes given to ``feed``.
+        held_bytes: The memory allocated for an incomplete frame.
     """
 
     def __init__(self, payload_bytes_max: int, greetings: int = 0, greeting_bytes_max: int = 0) -> None:
@@ -211,7 +211,7 @@ class Reader:
     def feed(self, data: Buffer) -> list[Frame]:
         """Take the next bytes of the stream; returns the messages of the frames that they complete.
 
-        A header is judged once the head of the first message is there, before any payload is waited for.
+        A header is validated as soon as the first message's head arrives, without waiting for a payload.
 
         Raises:
             ProtocolError: Not a frame, another version, longer than allowed, or damaged. Messages of the same
@@ -280,6 +280,8 @@ class Inbox:
     Attributes:
         awake: ``wake`` was called, and ``take`` was not yet.
         request_reads: The calls of ``put`` since ``take`` that have brought a request: a kind below 128.
+
+    Both attributes are read-only.
     """
 
     def __init__(self, wake: Callable[[], object]) -> None:
@@ -332,10 +334,12 @@ class Stream(Reader):
     Args:
         on_messages: Called with the messages of a read that are not for the inbox alone: before ``open``, and
             with control messages among them.
-        on_error: Called with what a ``ProtocolError`` says.
+        on_error: Called with the message of a ``ProtocolError``.
     Attributes:
         delivered: Messages put into the inbox so far.
-        ended: Nothing more is taken.
+        ended: The stream ignores further input.
+
+    Both attributes are read-only.
     """
 
     def __init__(

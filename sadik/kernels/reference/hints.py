@@ -42,11 +42,11 @@ class Sifted(NamedTuple):
     """New hints, laid out for ``Engine.write_batch``.
 
     Attributes:
-        added: Their number.
+        added: The number of new hints.
         places: 16 bytes each.
         name_starts, name_lengths: int64 each.
         name_bytes: Sum of the lengths.
-        values: One after another.
+        values: The encoded hints, concatenated.
         value_offsets: int64, added + 1.
         unreadable: The number of new hints that replace an unreadable record.
         others: Digest, name start and name length of each key whose place holds another record than a

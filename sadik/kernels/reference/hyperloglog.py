@@ -1,6 +1,6 @@
-"""HyperLogLogs: how many different elements were added, within 0.81 %, in at most 12 KiB.
+"""A HyperLogLog estimates the number of distinct elements, within 0.81 %, in at most 12 KiB.
 
-The form is that of Redis' strings, so a value that was copied from there counts on: 16384 registers, dense
+The encoding is that of Redis, so a value copied from there keeps working: 16384 registers, dense
 (six bits each) or sparse (runs, up to 3000 bytes). Each register keeps a maximum. So the union of several
 HyperLogLogs is that of their elements, in any order and however often one is taken.
 """

@@ -1,8 +1,8 @@
 """The log engine's index: finds and reads the newest record of each digest. A key takes 36 to 41 bytes.
 
 The keydir also holds the maps of the segments, so one call looks up, checks bounds and both CRCs, compares
-the digest and copies the value out. Touching a map is guarded: a file that was cut, or a page that the disk
-will not give, is an error of that record and not the end of the process
+the digest and copies the value out. Touching a map is guarded: a truncated file or an unreadable page is an
+error of that record, and does not crash the process
 (``docs/inside/decisions/0002-mapped-reads.md``).
 
 Handles name attached segments, from 0, and are used again after ``detach``. Live bytes of a segment are sums
@@ -115,7 +115,7 @@ class Keydir:
     """
 
     def __init__(self, partitions: int) -> None:
-        """``partitions``: a power of two, 1 to 2**20."""
+        """Create an empty index. ``partitions`` is a power of two, 1 to 2**20."""
         if partitions < 1 or partitions > 1 << 20 or partitions & (partitions - 1):
             raise ValueError(f"partitions must be a power of two up to 2**20, not {partitions}")
         self.doubt_below = 0
@@ -208,8 +208,8 @@ class Keydir:
         Trusts the records' CRCs, not their lengths. ``size`` grows with them. Returns how many there were.
 
         Raises:
-            ValueError: They are cut, or reach beyond the segment's view. Those in front were taken.
-            MemoryError: A table cannot grow. Those in front were taken.
+            ValueError: The records are truncated, or exceed the segment's view. Earlier ones stay indexed.
+            MemoryError: A table cannot grow. Earlier records stay indexed.
         """
         found = self._segment(segment)
         data = bytes(records)
@@ -241,7 +241,7 @@ class Keydir:
         Removals stay, as keys that cannot be found, until ``settle``. System entries are skipped.
 
         Returns:
-            How many were taken, smallest and greatest sequence number of all.
+            The number of indexed records, and the smallest and greatest sequence number of all entries.
         """
         self._segment(segment)
         taken, seq_min, seq_max = 0, SEQ_MAX, 0
@@ -269,7 +269,7 @@ class Keydir:
         return taken, seq_min, seq_max
 
     def settle(self) -> int:
-        """Loading is over: forget the removals; returns how many there were."""
+        """Finish loading: drop the removal records, and return their number."""
         removed = [digest for digest, key in self._keys.items() if key.removed]
         for digest in removed:
             del self._keys[digest]
@@ -396,7 +396,7 @@ class Keydir:
         """The value, None when absent.
 
         Raises:
-            CorruptRecord: It is unreadable, or in doubt.
+            CorruptRecord: The record is unreadable, or may be stale (``doubt_below``).
         Cost: about 0.3 us with a million keys.
         """
         whole = _digest(digest)
@@ -409,7 +409,7 @@ class Keydir:
         return self._record(whole, key).value
 
     def read_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
-        """Read the values of many keys. Cost: about 0.2 us a key for hundreds, because of prefetching."""
+        """Read the values of many keys. Cost: about 0.2 us per key for hundreds, because of prefetching."""
         return [self.read(digest) for digest in digests]
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int) -> ReadBatch:
@@ -512,7 +512,7 @@ class Keydir:
 
         128 keys that ``dead`` skips count as one. Keys in doubt or flagged unreadable are never skipped.
 
-        Cost: about 0.15 us a key that is in no cache, and 0.2 us per KiB.
+        Cost: about 0.15 us per key that is in no cache, and 0.2 us per KiB.
         """
         last, taken, unreadable = bytes(stop), 0, 0
         found: list[tuple[bytes, bytes, bytes]] = []

@@ -36,7 +36,7 @@ def map_file(fd: int, length: int) -> Buffer:
     to ``fd``.
 
     Raises:
-        OSError: The system refused.
+        OSError: The ``mmap`` system call failed.
         ValueError: ``length`` < 1.
     """
     if length < 1:

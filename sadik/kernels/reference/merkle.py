@@ -32,13 +32,13 @@ from blake3 import blake3
 from sadik.kernels.buffers import Buffer
 
 FANOUT: Final = 32
-"""32 children to an inner node."""
+"""The number of children of an inner node."""
 HASH_BYTES: Final = 16
-"""16 bytes to an inner node."""
+"""The size of an inner node."""
 LEAF_BYTES: Final = 8
-"""8 bytes to a leaf."""
+"""The size of a leaf."""
 LEAF_BITS_MAX: Final = 24
-"""24, which is 16 M leaves and 143 MB."""
+"""The largest tree has 16 M leaves, and takes 143 MB."""
 
 _UINT64_SPAN = 1 << 64
 
@@ -210,7 +210,7 @@ class Tree:
         Raises:
             ValueError: The trees have different shapes.
             TypeError: ``other`` is no tree.
-        Cost: what is stale in both, and 32 comparisons at each differing node.
+        Cost: hashing the stale nodes of both trees, and 32 comparisons at each differing node.
         """
         if not isinstance(other, Tree):
             raise TypeError("other")
@@ -255,7 +255,7 @@ _LAST = b"\xff" * 16
 
 
 class Forest:
-    """The trees of all partitions of a node, kept up by its writes and built by its scans.
+    """The trees of all partitions of a node, updated by its writes and built by its scans.
 
     A partition's number is the first ``partition_bits`` bits of a digest, a leaf's the ``leaf_bits`` bits
     after them. A partition is not built, being built, or built. A write updates the tree only if the scan has
@@ -311,7 +311,7 @@ class Forest:
                 self._own_tree(partition).update(digest, old, new)
 
     def begin(self, partition: int) -> None:
-        """Start to build a partition; what it had is forgotten.
+        """Start to build a partition; its previous tree is dropped.
 
         Raises:
             ValueError: Not 0 <= ``partition`` < ``2**partition_bits``.
@@ -328,7 +328,7 @@ class Forest:
                 forest: in the partition, above the ``last`` of the page before, not above this one, none
                 twice.
         Raises:
-            ValueError: The partition is not being built, or arguments that are not so; nothing was changed.
+            ValueError: The partition is not being built, or an argument is invalid; nothing was changed.
             MemoryError: The tree could not be allocated; nothing was changed.
         """
         self._check_being_built(partition)

@@ -17,7 +17,7 @@ Sets (SETS, REPAIRS, HINTED)::
 Operations (FORWARD)::
 
     0   count             u32, at least 1
-    4   timeout_ms        u32: what is left of the request's time
+    4   timeout_ms        u32: the request's remaining time
     8   layout            u64: mark of the layout that the sender chose the receiver by
     16  kinds             u8 each: GET 0, SET 1, LOOK 4, DELETE 5 (``batch``)
     ..  digests
@@ -49,8 +49,8 @@ Differences (READS' reply): empty where all are the same, else::
     ..  set lengths       u32 each
     ..  sets
 
-Decoding checks a packet whole, bounded by the bytes that came, and raises ``ProtocolError``. Digests are
-taken as they are: who sends them has the cluster's secret, and the frame has a checksum.
+Decoding validates the whole packet within the received bytes, and raises ``ProtocolError``. Digests are
+trusted, because the sender has the cluster's secret, and the frame has a checksum.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ from sadik.kernels.reference.batch import (
 from sadik.kernels.reference.replica import UNREADABLE, Compared
 
 COUNT_MAX: Final = 1 << 24
-"""2**24 operations in a packet, far above any batch."""
+"""The maximum number of operations in a packet, far above any batch."""
 _TTL_MS_MAX: Final = 1 << 48
 _SETS_HEADER: Final = struct.Struct("<IBBH")
 _OPERATIONS_HEADER: Final = struct.Struct("<IIQ")

@@ -45,7 +45,7 @@ def _runs(packed: bytes) -> Iterator[tuple[int, int, int]]:
 
 
 def lzf_expand(packed: bytes, length: int) -> bytes:
-    """The ``length`` bytes that LZF has compressed. The input is checked before their memory is taken.
+    """The ``length`` bytes that LZF has compressed. The input is checked before they are allocated.
 
     Raises:
         ValueError: The input is damaged, or gives another length.

@@ -1,8 +1,8 @@
 # This file has over 600 lines because it also documents the native kernel.
 """A replica's loops over version sets: apply a batch, merge other nodes' writes, and answer their reads.
 
-Version sets, their bytes and their fingerprints are ``versions``'. ``stored`` is what an engine's
-``read_batch`` has given for the first operations of a batch. All cost tens of nanoseconds an operation
+``versions`` defines version sets, their encoding and fingerprints. ``stored`` is what an engine's
+``read_batch`` has given for the first operations of a batch. All cost tens of nanoseconds per operation
 and the copy of what they return; no Python object per operation.
 """
 
@@ -82,7 +82,7 @@ MERGED: Final = 0
 KNOWN: Final = 1
 """Everything in the incoming set was known; nothing is to be stored."""
 INVALID: Final = 2
-"""The incoming bytes are no version set."""
+"""The incoming bytes are not a valid version set."""
 LIMIT: Final = 3
 """The merged set would exceed what the format holds."""
 CLOCK: Final = 4
@@ -198,13 +198,13 @@ def apply(
     that was refused (LIMIT before CLOCK) or is AGAIN, those on its key and on the elements of that are AGAIN.
     Operations with another place than HERE are left alone.
 
-    An ADD goes on with the actor's total (``typed.increment``), and GET finds the sum as text. Operations on
+    An ADD continues the actor's total (``typed.increment``), and GET finds the sum as text. Operations on
     elements stand behind the KEY of their key: they see what is above its bottom. AGAIN is the status of what
-    needs more: a key of another type, a sum that is no whole number of 64 bits.
+    needs more: a key of another type, a sum that is not a 64-bit integer.
 
     An update runs on the set that is here, so the other replicas must have been asked before. An APPEND keeps
     the expiry and metadata of the value. It is AGAIN for a counter, for a result above ``value_bytes_max``,
-    and once the APPENDs before it have made 4 MiB of sets. A SCORE goes on with the actor's total.
+    and once the APPENDs before it have made 4 MiB of sets. A SCORE continues the actor's total.
 
     Args:
         stamp_first: First of ``batch.count`` stamps reserved for this batch.
@@ -564,7 +564,7 @@ def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
     Args:
         met: For each operation, the stored set that it replaces.
     Raises:
-        CorruptRecord: One is no version set.
+        CorruptRecord: A version set is malformed.
     """
     if len(met) != batch.count:
         raise ValueError(f"{len(met)} sets for {batch.count} operations")
@@ -601,7 +601,7 @@ def compare_batch(
     """A replica's answer to a coordinator that sent the fingerprints of its own sets (uint64 each).
 
     Raises:
-        ValueError: As ``fingerprints``.
+        ValueError: As ``versions.fingerprints``.
     """
     if count < 0:
         raise ValueError("count must not be negative")

@@ -1,13 +1,13 @@
 # This file has over 600 lines because it also documents the native kernel.
-"""The Redis protocol, RESP2 and RESP3, as a pure parser and encoder. Edge rules as Redis 7 has them.
+"""The Redis protocol, RESP2 and RESP3, as a pure parser and encoder. Edge cases follow Redis 7.
 
 *Fast-path* commands need no Python: reads, blind writes, and the updates that a batch knows. They are parsed
 straight into a ``Batch`` that all connections of a turn share. Each key is one operation. A deleted key is
 two, because a LOOK before the DELETE finds values that only other replicas have. Replies are encoded from the
 batch's results. Any other command comes out as a list of arguments.
 
-What a connection sends gives the same commands, operations and errors however it is cut into pieces.
-Differences from Redis, all in what no client sends: a line of more than 65536 bytes is refused even when its
+A connection's input gives the same commands, operations and errors however it is fragmented.
+Differences from Redis, all in input no client sends: a line of more than 65536 bytes is refused even when its
 end came along with it (Redis: only when its end was read later), a NUL in a line is a byte like any other
 (Redis waits for ever), and a whole command has a limit of its own.
 
@@ -74,9 +74,9 @@ __all__ = [
 
 # Results of ``Parser.pull``.
 NEED_INPUT: Final = 0
-"""All input is parsed, but for a part of a command."""
+"""All input is parsed, except for an incomplete command."""
 COMMAND: Final = 1
-"""A command stands in ``Parser.arguments``."""
+"""A command is in ``Parser.arguments``."""
 BATCH_FULL: Final = 2
 """The next operation finds no room: run the batch, and pull into another."""
 
@@ -98,7 +98,7 @@ CONTROL = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 class Parser:
     """One connection's input: incremental, scanning no byte twice, holding no more than its limits.
 
-    A bytes object is parsed where it is and let go when all of it is read. The memory held for a part of a
+    A bytes object is parsed in place, and released once it is fully read. The memory held for a part of a
     command is at most about twice the bytes that came of it, plus the objects of its finished elements: a
     length announced costs nothing. Idle, a parser holds at most 4 KiB.
 
@@ -162,7 +162,7 @@ class Parser:
         Fast-path commands are added to ``batch`` until this call has added ``room`` >= 0 operations. Any
         other command, a full batch or the end of the input stops it earlier. A command takes the fast path if
         it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid are keys of 1 to
-        65535 bytes, canonical integers, and a time to live of 1 to 2**48 milliseconds. Other commands come
+        65535 bytes, canonical integers, and a TTL of 1 to 2**48 milliseconds. Other commands come
         out as arguments. With ``batch=None`` all do, as in MULTI, before AUTH, or with client options.
 
         Args:
@@ -173,12 +173,12 @@ class Parser:
         Raises:
             ProtocolError: The text is Redis' own, without ``-ERR ``; it may hold any byte as the character of
                 that number, so encode it as latin-1. An empty text means: close at once without a reply
-                (``POST`` and ``Host:``: a browser was made to talk to us). What this call had appended before
+                (``POST`` and ``Host:``: a browser's cross-protocol request). What this call appended before
                 is in the batch and is to be run and answered first. Everything else is dropped, and every
                 later call raises the same.
             ValueError: ``prefix`` is not of that form, ``room`` is negative, or the batch is linked; nothing
                 was taken.
-        Cost: about 50 ns an operation of 100 bytes, 200 ns a call.
+        Cost: about 50 ns per operation of 100 bytes, 200 ns per call.
         """
         if batch is not None:
             check_prefix(batch, prefix)
@@ -370,7 +370,7 @@ class ReadyQueue:
 
     Attributes:
         missing: The number of expected buffers that are not in the queue yet.
-        is_received: The first buffer has joined by ``receive``, and not by ``enlist``.
+        is_received: The first buffer has joined by ``receive``, and not by ``enlist`` (read-only).
     """
 
     def __init__(self, first: Callable[[], object], complete: Callable[[], object]) -> None:
@@ -428,7 +428,7 @@ class ClientBuffer(Parser):
     The event loop calls ``receive`` directly, so input runs no Python code of Sadik.
 
     Attributes:
-        plain: ``take_fast`` may pull from this buffer. It is False at first, and while the connection
+        is_fast: ``take_fast`` may pull from this buffer. It is False at first, and while the connection
             handles commands itself.
         waiting: Commands are in flight. Nothing is pulled until they are answered.
         needs_attention: The connection sets this so that the answer does not set ``is_fast`` again.
@@ -440,7 +440,8 @@ class ClientBuffer(Parser):
             cleared where ``transport.get_write_buffer_size()`` is 0.
         seal: Encrypts the direct replies of a TLS connection. Bytes that the socket does not take are written
             to ``transport``.
-        owner: None before ``attach``. received: Bytes taken in so far.
+        owner: The connection, or None before ``attach`` (read-only).
+        received: The number of bytes received so far (read-only).
     """
 
     prefix: bytes
@@ -491,11 +492,11 @@ class ClientBuffer(Parser):
         self.is_fast = False
 
     def uncork(self) -> None:
-        """Let the bytes leave that the system holds because of ``has_more``."""
+        """Flush the bytes that the socket holds back because of ``has_more``."""
         # The reference's ``send`` holds no bytes back.
 
     def send(self, data: bytes, has_more: bool = False) -> int:
-        """Write straight to the socket, unless the transport has bytes that wait. Returns how many went.
+        """Write straight to the socket, unless the transport has buffered data. Returns the bytes sent.
 
         Args:
             has_more: The system may hold the bytes until the next write, or until ``uncork``.
@@ -531,7 +532,8 @@ def write_now(descriptor: int, data: bytes) -> int:
 class Runs:
     """The runs of a batch. A run is the consecutive operations of one client buffer.
 
-    Run k has the operations ``stops[k - 1]`` <= i < ``stops[k]``, and comes from ``lanes[k]``.
+    Run k has the operations ``stops[k - 1]`` <= i < ``stops[k]``, and comes from ``lanes[k]``. Both
+    attributes are read-only.
     """
 
     def __init__(self) -> None:
@@ -566,7 +568,7 @@ class Runs:
         attention.
 
         Args:
-            now_ms: Wall time, for what is left of a time to live.
+            now_ms: The wall-clock time, for remaining TTLs.
         Returns:
             Five items. The first two count the answered commands and the sent bytes. The third lists each
             connection whose socket did not take all bytes, with the rest. The fourth lists the connections
@@ -574,7 +576,7 @@ class Runs:
             of their operations was not done.
         Raises:
             ValueError: A run that does not exist, or a value out of bounds; nobody was answered.
-        Cost: the system calls, and about 100 ns a client.
+        Cost: the system calls, and about 100 ns per client.
         """
         if not all(0 <= number < len(self.lanes) for number in numbers):
             raise ValueError("there is no such run")
@@ -617,7 +619,7 @@ def take_fast(
     Returns:
         The connections that need more work, each with BATCH_FULL, COMMAND, ASIDE or its ProtocolError. Then
         the bytes that all buffers have received since they were last taken.
-    Cost: about 100 ns a client besides its operations.
+    Cost: about 100 ns per client besides its operations.
     """
     others: list[tuple[Any, int | ProtocolError]] = []
     received = 0

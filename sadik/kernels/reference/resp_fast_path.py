@@ -413,7 +413,7 @@ def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0
     Raises:
         ValueError: An operation was not done: its status is neither OK nor NOTHING. Or a value is out of
             bounds.
-    Cost: about 15 ns an operation of 100 bytes, 250 ns a call.
+    Cost: about 15 ns per operation of 100 bytes, 250 ns per call.
     """
     replies = replies_to(batch, first, stop, resp3, now_ms)
     if replies is None:
@@ -424,7 +424,7 @@ def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0
 def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, list[bytes]]]:
     """Turn operations back into commands: (first operation, stop, arguments) for each.
 
-    A partial command is cut as by ``encode_run``. A SET gives its time to live in milliseconds.
+    A partial command is cut as by ``encode_run``. A SET gives its TTL in milliseconds.
     """
     batch._check_stretch(first, stop)
     found = []

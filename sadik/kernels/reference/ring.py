@@ -46,9 +46,9 @@ def _number(value: int, low: int, high: int, name: str) -> int:
 
 
 class Ring:
-    """A ring that never changes. Arrays given are copied.
+    """An immutable ring. It copies the given arrays.
 
-    Lists are found at the first lookup of a position and kept, the first 8 nodes each.
+    The first lookup of a position computes its preference list, and caches the first 8 nodes.
 
     Args:
         tokens: uint64, shape (T,), strictly increasing, T >= 1.

@@ -27,7 +27,7 @@ __all__ = [
 ]  # fmt: skip
 
 PATHS: Final[tuple[str, ...]] = ("plain",)
-"""Ways to compute a CRC that this processor has, the best first."""
+"""The CRC implementations that this CPU supports, the best first."""
 RECORD_HEADER_BYTES: Final = 48
 INDEX_ENTRY_BYTES: Final = 40
 SEQ_MAX: Final = (1 << 48) - 1
@@ -63,11 +63,11 @@ class Scan(NamedTuple):
     """Records that follow one another without a gap.
 
     Attributes:
-        entries: Of all but marks and footers, in file order; of records with a bad body too, flagged
+        entries: One for each record except marks and footers, in file order. A damaged body is flagged
             ``FLAG_UNREADABLE``.
-        stop: Offset behind the last record.
+        stop: Offset after the last record.
         reason: ``END``: all was read. ``MORE``: give at least ``need`` bytes from ``stop`` on. ``BROKEN``: no
-            sound header at ``stop``.
+            valid header at ``stop``.
         durable: Greatest durable offset that a mark states, 0 when there is no mark.
         footer: Offset of the footer, -1 when there is none.
         seq_first: Sequence number of the first record, 0 when there is no record.
@@ -134,7 +134,7 @@ def use_path(name: str) -> None:
 def crc32c(data: Buffer, seed: int = 0) -> int:
     """CRC-32C (Castagnoli) of ``data``, continuing from ``seed``, the CRC of what came before.
 
-    Cost: about 8 bytes a nanosecond with the processor's instruction, 1 without.
+    Cost: about 8 bytes a nanosecond with the CPU's CRC instruction, 1 without.
     """
     state = ~seed & 0xFFFFFFFF
     for byte in bytes(data):
@@ -272,7 +272,7 @@ class Codec:
         Raises:
             ValueError: An array is short, a slice lies outside of its buffer, a flag is not the caller's, or
                 as ``encode``.
-        Cost: about 50 ns an operation of 100 bytes.
+        Cost: about 50 ns per operation of 100 bytes.
         """
         _number(offset, 64), _number(seq, 64)
         if not 0 <= count <= 1 << 40:
@@ -315,12 +315,12 @@ class Codec:
         """Read records from the start of ``data``, which lies at offset ``base`` of a segment whose records
         end at ``end``.
 
-        Every check is made, the body's too. A sound header whose body reaches beyond ``end`` is an unreadable
+        Every check is made, the body's too. A valid header whose body reaches beyond ``end`` is an unreadable
         record to the end.
 
         Raises:
             ValueError: ``data`` reaches beyond ``end``, or ``end`` beyond 4 GiB.
-        Cost: about 40 ns a record of 160 bytes.
+        Cost: about 40 ns per record of 160 bytes.
         """
         seen = bytes(data)
         _number(base, 64), _number(end, 64)
@@ -363,10 +363,10 @@ class Codec:
         return Scan(b"".join(entries), stop, reason, need, durable, footer, seq_first, seq_next)
 
     def find(self, data: Buffer, base: int, start: int) -> int:
-        """Offset of the first sound record header at or behind ``start`` that lies whole in ``data``, -1 when
+        """Offset of the first valid record header at or after ``start`` that lies whole in ``data``, -1 when
         there is none.
 
-        Cost: a search for one byte of the salt, about 0.1 ns a byte in ordinary data; 10 ns a byte at worst.
+        Cost: a search for one byte of the salt, about 0.1 ns per byte in ordinary data, and 10 ns at worst.
         """
         seen = bytes(data)
         _number(base, 64), _number(start, 64)
@@ -381,7 +381,7 @@ class Codec:
         """The record at ``offset``.
 
         Raises:
-            CorruptRecord: It is not one, or fails a check.
+            CorruptRecord: No record starts there, or it fails a check.
             ValueError: ``offset`` is outside of the data.
         """
         seen = bytes(data)
@@ -409,7 +409,7 @@ class Codec:
         Returns:
             The records, how many, their smallest and greatest sequence numbers (``SEQ_MAX`` and 0 when none).
         Raises:
-            CorruptRecord: The data no longer has a sound header there.
+            CorruptRecord: The data no longer has a valid header there.
             ValueError: An entry lies outside of the data.
         """
         seen, lines = bytes(data), bytes(entries)

@@ -6,7 +6,7 @@ A version set may hold two kinds of values beside strings (kind 0) and tombstone
   (u64), the sum (i128, in units of 10**-17). Its actor is named after the node's actor and that stamp, so a
   series is replaced by its own continuation only. A node extends a series for ten days after its last
   increment, and begins another one then.
-* **HEAD**: what a key is beside its string: payload floor (u64), created (u64), kind of its elements
+* **HEAD**: a key's state apart from its string: payload floor (u64), created (u64), kind of its elements
   (u8, 0: none); ``expires_at_ms`` is the key's.
 
 How a key's set reads:

@@ -1,4 +1,4 @@
-"""Vector clocks: what happened before what, for standalone use and study (Dynamo 4.4).
+"""Vector clocks track the happened-before relation, for standalone use and study (Dynamo 4.4).
 
 A clock is an immutable set of pairs (actor, counter), each with the time of its last update. Actors are
 ``str`` or ``int`` (0 to 2**64 - 1), mixed at will; ints sort before strs, strs by code point. An absent
@@ -116,7 +116,7 @@ class VectorClock(Mapping[Actor, int]):
         """The inverse of ``encode``.
 
         Raises:
-            CorruptRecord: Not the bytes of a clock.
+            CorruptRecord: ``data`` is not an encoded clock.
         """
         return decode(data)
 
@@ -184,15 +184,15 @@ class VectorClock(Mapping[Actor, int]):
         return VectorClock.from_pairs(oldest_first[-pairs_max:])
 
     def counter(self, actor: Actor) -> int:
-        """Events of ``actor`` known here; 0 when none."""
+        """The number of events of ``actor`` that this clock has seen; 0 for none."""
         return self._pairs.get(_checked_actor(actor), (0, 0))[0]
 
     def items(self) -> tuple[tuple[Actor, int], ...]:  # type: ignore[override]
-        """(actor, counter), by actor."""
+        """The (actor, counter) pairs, sorted by actor."""
         return tuple((actor, counter) for actor, counter, _ in self.pairs())
 
     def pairs(self) -> tuple[tuple[Actor, int, int], ...]:
-        """(actor, counter, time_ms), by actor."""
+        """The (actor, counter, time_ms) triples, sorted by actor."""
         return tuple((actor, *self._pairs[actor]) for actor in sorted(self._pairs, key=_rank))
 
     def __len__(self) -> int:

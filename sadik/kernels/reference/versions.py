@@ -75,7 +75,7 @@ ENTRIES_MAX: Final = 64
 A merge may leave more.
 """
 COUNT_MAX: Final = 65535
-"""65535 entries and as many values are what the format can hold, far above any real set."""
+"""The format's limit on entries and on values, far above any real set."""
 EPHEMERAL_MARK: Final = 0x5E9AE1
 TYPED: Final = (2, 3)
 """The kinds of typed values: totals and heads (``typed``)."""
@@ -94,7 +94,7 @@ class Value(NamedTuple):
     flags: int
     """0 or TOMBSTONE."""
     kind: int
-    """Data type of the payload: 0 is opaque bytes; 1 to 255 are kept for converging types."""
+    """Data type of the payload: 0 is opaque bytes; 1 to 255 are reserved for CRDTs."""
     expires_at_ms: int
     """Absolute Unix milliseconds, or -1 for never."""
     metadata: bytes
@@ -444,7 +444,7 @@ def due(left: Buffer, met: Buffer, now_ms: int) -> int:
 
 
 def context(data: Buffer) -> list[tuple[int, int]]:
-    """The entries: what a reader of this set has seen."""
+    """The set's entries, which are the causal context of a reader."""
     return decode(data)[0]
 
 
@@ -563,7 +563,7 @@ def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> 
         offsets: int64, count + 1.
     Raises:
         ValueError: A buffer is short, or offsets do not ascend within ``data``.
-        CorruptRecord: One is no version set.
+        CorruptRecord: A version set is malformed.
     """
     names, sets, places = bytes(digests), bytes(data), memoryview(offsets).cast("B")
     if count < 0 or len(names) < 16 * count or len(places) < 8 * (count + 1):
