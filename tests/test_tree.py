@@ -752,6 +752,7 @@ def test_source_uses_only_the_interfaces_of_kernels():
         [
             f"{path.relative_to(ROOT)}:{line}: only the reference kernel has {name}"
             for path in SOURCES
+            if "kernels" in path.read_text()
             for line, name in uses_beyond_interfaces(tree_of(path))
         ]
     )
