@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import sadik
-from tests.system.versions import ROOT, UPGRADED_IN_TURN, unpack
+from tests.system.versions import ROOT, UPGRADED_IN_TURN, UPGRADED_TOGETHER, unpack
 
 HEADINGS = re.findall(r"^## (.*)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 RELEASE = re.compile(r"(\d+\.\d+\.\d+) \(commit (\w+)\)")
@@ -33,6 +33,6 @@ def test_the_upgrade_from_the_latest_release_is_tested() -> None:
 
 
 def test_each_release_is_listed_with_the_version_that_it_reports(tmp_path: Path) -> None:
-    for commit in UPGRADED_IN_TURN:
+    for commit in UPGRADED_IN_TURN + UPGRADED_TOGETHER:
         unpack(commit, tmp_path, "sadik/__init__.py")
         assert f'\n__version__ = "{releases()[commit]}"\n' in (tmp_path / "sadik/__init__.py").read_text()

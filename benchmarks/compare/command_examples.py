@@ -60,7 +60,7 @@ WINDOW_SCRIPT = (
 READ_SCRIPT = "return redis.call('GET', KEYS[1])"
 
 LEFT_OUT = dict.fromkeys(
-    ("SADIK.POP", "SADIK.LEND", "SADIK.TAKE", "SADIK.PLACE", "SADIK.XPLACE"),
+    ("SADIK.POP", "SADIK.PLACE", "SADIK.XPLACE"),
     "a step of a pop or an import, which nodes and Sadik's own tools send",
 ) | dict.fromkeys(("SADIK.GUARD", "SADIK.EXEC"), "a step of EXEC, which nodes send to each other")
 """Commands that need no example, each with the reason."""

@@ -62,15 +62,14 @@ cdef enum:
 cdef class Table:
     def __cinit__(
         self, int n, int me, int nodes, int partition_bits, primaries, reachable, coordinators,
-        int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None, bint forwards_updates=True,
-        bint checks_updaters=False, local=None, next_local=None,
+        int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None,
+        local=None, next_local=None,
     ):
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
         if not -1 <= me < NODES_MAX or not 0 <= nodes <= NODES_MAX:
             raise ValueError("me must be a node's number or -1")
         self.n, self.next_n, self.me, self.nodes, self.shift = n, next_n, me, nodes, 16 - partition_bits
-        self.forwards_updates, self.checks_updaters = forwards_updates, checks_updaters
         self.partitions = <Py_ssize_t>1 << partition_bits
         self.primaries = self.take(primaries, n, "primaries")
         self.reachable = self.take(reachable, n, "reachable")
@@ -227,12 +226,11 @@ cdef class Tally:
     cdef int hold_updates(self, Py_ssize_t first, Py_ssize_t stop, Table table) except -1:
         """Find the keys whose updates have no coordinator now, or were forwarded to the wrong one."""
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
-        cdef bint must_stay = self.is_forwarded and table.checks_updaters
         cdef Py_ssize_t i
         cdef int updater
         for i in range(first, stop):
             updater = table.updaters[table.partition(digests + 16 * i)]
-            if updater != table.me and (must_stay or updater == NOBODY) and is_updated(&self.updated, digests + 16 * i):
+            if updater != table.me and (self.is_forwarded or updater == NOBODY) and is_updated(&self.updated, digests + 16 * i):
                 if not self.is_forwarded or is_update(self.batch, i):
                     mark(&self.held, digests + 16 * i)
         return 0
@@ -325,7 +323,7 @@ cdef class Tally:
                 if places[i] == AT_HERE:
                     if table.nodes > 1:
                         places[i] = AT_ASKING
-                elif places[i] != AT_OTHER or not table.forwards_updates:
+                elif places[i] != AT_OTHER:
                     # The handler repeats the whole command, so its later operations must not run either.
                     mark(&self.held, digests + 16 * i)
                     places[i] = AT_END

@@ -45,7 +45,6 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
     limit = node.config.limits.value_bytes_max
     lines = Lines(
         node.buckets,
-        node.capabilities,
         node.listing,
         resp.values,
         resp.run,

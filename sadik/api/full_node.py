@@ -9,7 +9,6 @@ from sadik.config import NodeConfig
 from sadik.env.slow_links import cut_sites
 from sadik.features.access.users import UserRegistry
 from sadik.features.caches.evictor import Evictor
-from sadik.features.capabilities import Capabilities
 from sadik.features.cluster_settings import ClusterSettings
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.confirming import ExpiryConfirmer
@@ -63,9 +62,7 @@ class FullNode(Node):
     ) -> None:
         super().__init__(config, environment, directory, kept)
         self._timeout_ms = self.config.limits.request_timeout_ms
-        self.capabilities = Capabilities(self.members, self.clock)
         self.limit_hits = LimitHits(self.clock)
-        self.add_features(self.capabilities)
         self._add_users()
         self._add_collections()
         self._add_transactions()
@@ -94,7 +91,7 @@ class FullNode(Node):
         )
 
     def _serve_writes(self) -> None:
-        """Leave forwarded writes to the command executor, because they may have conditions."""
+        """Serve no WRITE. Writes of full nodes may have conditions, so they travel as commands."""
 
     def _add_users(self) -> None:
         self.users = UserRegistry(self.engine)
@@ -164,11 +161,10 @@ class FullNode(Node):
     def _add_events(self) -> None:
         self.settings = ClusterSettings(self)
         self.notices = ChangeNotices(self.id, self.store, self.peers)
-        self.collections.loans.on_overdue.subscribe(self.notices.report_gaps)
         checks = ExpiryChecks(self._quorum_replication, self.batches.deadline_ns)
-        endings = Endings(self.batches, self.routing, self.peers, self.clock, checks, self.capabilities)
+        endings = Endings(self.batches, self.routing, self.peers, self.clock, checks)
         self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, endings)
-        self.add_features(self.notices, checks, endings, self.settings)
+        self.add_features(self.notices, checks, endings)
 
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers

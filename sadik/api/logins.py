@@ -4,7 +4,7 @@ Passwords are stored as scrypt hashes, which take about 250 ms in a thread. The 
 password by a fast keyed hash, so many clients that reconnect at once cost only one scrypt hash. Tokens have
 256 random bits, so a fast hash is enough for them.
 
-A stored password consists of salt, key and number of passes. Feature level 1 has one pass, and stores no
+A stored password consists of salt, key and number of passes. Version 0.2.0 used one pass, and stored no
 number.
 
 After a failed log-in, attempts for that name from that address are delayed, and run one at a time. A
@@ -30,7 +30,7 @@ import msgspec
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
 from sadik.env.worker import Done, Work
-from sadik.errors import InvalidRequest, Overloaded, Unavailable
+from sadik.errors import InvalidRequest, Overloaded
 from sadik.features.access.rights import OPERATOR, User
 from sadik.features.access.users import NAME, Account, UserRegistry
 from sadik.metrics.registry import Registry
@@ -46,8 +46,6 @@ _COST: Final = 1 << 14
 """The cost parameter N of scrypt. A pass takes 16 MiB of memory, and about 50 ms."""
 _PASSES: Final = 5
 """The parameter p of scrypt that OWASP recommends for this cost (Password Storage Cheat Sheet)."""
-PASSES_LEVEL: Final = 2
-"""Feature level of nodes that know of passes (``comms.messages.LEVEL``)."""
 _KEY_BYTES: Final = 32
 _WAIT_FIRST_S: Final = 0.05
 _WAIT_MAX_S: Final = 1.0
@@ -79,7 +77,6 @@ class Logins:
         stamp: Returns a stamp for a change, higher than all earlier ones.
         durable: Waits until the write with a ticket is as durable as the sync mode promises.
         compute: Runs long computations beside the event loop, as ``Worker.compute``.
-        check_level: Raises ``Unavailable`` unless all nodes have a feature level.
         pause: Waits some seconds, as ``asyncio.sleep``.
     Attributes:
         users: The users of the cluster.
@@ -96,7 +93,6 @@ class Logins:
         durable: Callable[[int], Awaitable[None]],
         compute: Callable[[Work, Done], None],
         registry: Registry,
-        check_level: Callable[[int, str], None] = lambda level, what: None,
         pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
         old_secret: bytes | None = None,
     ) -> None:
@@ -110,7 +106,6 @@ class Logins:
         self._stamp = stamp
         self._durable = durable
         self._compute = compute
-        self._check_level = check_level
         self._pause = pause
         self._key = entropy.random_bytes(_KEY_BYTES)
         self._remembered: dict[str, tuple[bytes, bytes]] = {}
@@ -255,10 +250,6 @@ class Logins:
                 f"a password is {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes, not {len(password)}"
             )
         salt = self._entropy.random_bytes(_SALT_BYTES)
-        try:
-            self._check_level(PASSES_LEVEL, "passwords of several passes")
-        except Unavailable:
-            return salt + await self._slow(password, salt, 1)
         return salt + await self._slow(password, salt, _PASSES) + bytes([_PASSES])
 
     async def store(self, account: Account) -> None:

@@ -160,7 +160,6 @@ async def assemble(
         entropy=entropy,
         compute=worker.compute,
         registry=registry,
-        check_level=node.members.check_level,
         old_secret=config.old_secret,
     )
     quotas = Quotas(node, node.users, registry)
@@ -176,7 +175,7 @@ async def assemble(
         may_gather=may_gather,
     )
     resp.pubsub.connect(node.peers)
-    resp.monitors.connect(node.peers, partial(node.members.check_level, told_only=True))
+    resp.monitors.connect(node.peers)
     resp.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
     resp.sentinel.connect(node.identity.cluster_id, node.peers)
     # Requests of HTTP and of other nodes are commands, too, so the executor ends after all of them.

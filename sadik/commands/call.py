@@ -18,7 +18,7 @@ from sadik.commands.lookups import COUNTED_KEYS
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Reply
 from sadik.errors import Misrouted, SadikError
-from sadik.features.transactions.interface import ANY_NODE, LENDER, REPLICA
+from sadik.features.transactions.interface import ANY_NODE, LIST_READER, REPLICA
 from sadik.features.transactions.transaction import Transaction
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
@@ -239,10 +239,10 @@ def long_element_error() -> CommandError:
 
 
 def _check_node(call: Call, record: Record) -> None:
-    """Raise ``NeedsNode`` unless this node knows the collection's elements, and a list's loans."""
+    """Raise ``NeedsNode`` unless this node may read the collection's elements."""
     kind = record.kind if record.readable else 0
     if kind and (kind == typed.LIST or record.is_foreign):
-        need = LENDER if kind == typed.LIST else REPLICA
+        need = LIST_READER if kind == typed.LIST else REPLICA
         if call.replication.route(
             call.transaction.bucket, record.key, need, call.options, call.pipeline.is_sent
         ):

@@ -53,11 +53,9 @@ class CommandEffect:
         return self.call.transaction.key(self.keys[at])
 
     def exists(self, key: bytes) -> bool:
-        """Whether a key exists now. A list exists while one of its elements is lent."""
+        """Whether a key exists now."""
         record = self.call.transaction.key(key)
-        if not record.readable or record.exists:
-            return True
-        return record.kind == typed.LIST and bool(self.call.transaction.lent(record))
+        return not record.readable or record.exists
 
 
 class EventRule(NamedTuple):
@@ -214,11 +212,6 @@ def _popped(effect: CommandEffect) -> Iterator[KeyEvent]:
     return _removals(_pop_event(effect.words), effect)
 
 
-def _taken(effect: CommandEffect) -> Iterator[KeyEvent]:
-    origin = effect.call.pipeline.session.origin
-    return _removals(origin.event if origin is not None and origin.event else "lrem", effect)
-
-
 def _lmove(effect: CommandEffect) -> Iterator[KeyEvent]:
     source, destination = effect.words[3:5] if len(effect.words) > 4 else (b"RIGHT", b"LEFT")
     if effect.changed:
@@ -306,7 +299,6 @@ _BY_NAMES: Final = {
     "ltrim": EventRule(_ltrim, asks_existence=True),
     "blmpop bzmpop lmpop zmpop sadik.pop": EventRule(_popped),
     "blmove brpoplpush lmove rpoplpush": EventRule(_lmove),
-    "sadik.take": EventRule(_taken),
     "xadd": EventRule(_xadd, lambda effect: effect.record().view.bottom),
     "xackdel xdelex": EventRule(lambda effect: [(effect.keys[0], "xdel")] * _has_lost_entries(effect)),
     "xsetid": _always("xsetid"),

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from sadik.node.data.items import Item
     from sadik.node.data.records import Record
 
-_CONVERSION_COMMANDS: Final = ("sadik.dump", "sadik.fill")
-"""Commands that cause no events if an earlier version sends them to convert a bucket."""
+_PART_COMMANDS: Final = ("sadik.dump", "sadik.fill")
+"""Parts of other commands. They cause no events even if their sender has events off, and names no origin."""
 
 
 class JobEvents:
@@ -57,7 +57,7 @@ class JobEvents:
     def after(self, effect: CommandEffect, reply: Reply) -> None:
         """Add the events of a command that has run."""
         own, origin = effect.job, effect.call.pipeline.session.origin
-        if origin is None and own.command.name in _CONVERSION_COMMANDS:
+        if origin is None and own.command.name in _PART_COMMANDS:
             return
         if own.writes and (rule := RULES.get(own.command.name)) is not None:
             effect.finish(reply, rule)

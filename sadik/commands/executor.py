@@ -138,7 +138,7 @@ class Executor:
             return
         elif command.blocks:
             job.is_awaited = pipeline.may_wait and runs_alone
-            if job.is_awaited and command.tries_first and self._services.capabilities.takes_transactions:
+            if job.is_awaited and command.tries_first:
                 try_first(self._server.waiting, pipeline.session, job)
         elif command.is_on_watches:
             watching.prepare(self._server, pipeline, job)

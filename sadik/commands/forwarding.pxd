@@ -22,13 +22,13 @@ cdef class ForwardedCommands:
 
 @cython.final
 cdef class Forwarding:
-    cdef object _server, _executor, _timeout_ms, _loop
+    cdef object _server, _executor, _timeout_ms
     cdef object _add_command, _enqueue, _flush, _resume, _message_bytes_max
     cdef bint _is_stopped
     cdef object _services
     cdef readonly object service
 
-    @cython.locals(job=Job, messages=dict, is_shared=bint)
+    @cython.locals(job=Job, messages=dict)
     cpdef send(self, node, list runs)
     cdef _send(self, node, list runs)
     cpdef _request(self, node, list clients, timeout_ms, fingerprints, done)
@@ -39,8 +39,8 @@ cdef class Forwarding:
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list)
     cdef list _fingerprints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)
-    @cython.locals(pipeline=Pipeline, pipelines=list, sessions=dict)
-    cdef _run(self, list clients, ForwardedCommands message, sent)
+    @cython.locals(pipeline=Pipeline, pipelines=list, sessions=dict, message=ForwardedCommands)
+    cpdef _run_calls(self, list clients, sent, answer)
     cdef _add(self, Pipeline pipeline, words)
 
 

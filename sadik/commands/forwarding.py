@@ -7,26 +7,23 @@ Commands for a silent node are held back until it answers or is passed over, so 
 node may refuse writes for reasons of its own, such as a full disk. If it has done nothing, another replica is
 tried. A read whose node fails is done from here.
 
-Earlier versions take the commands of a message one by one, or only single commands with replies in RESP.
-
 This module is compiled (``forwarding.pxd``).
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from sadik.commands import native, transactions, watching
 from sadik.commands.admission import job_of
 from sadik.commands.error_replies import checked_reply, is_node_refusal, refusal, reply_of
 from sadik.commands.job import REPLIES_BYTES, Job, Pipeline, ReplyBudget, Run
 from sadik.commands.keyspace import dumps
-from sadik.commands.replies import encode, from_resp, is_reply
+from sadik.commands.replies import is_reply
 from sadik.commands.reply_room import fit_message
 from sadik.commands.services import Services
 from sadik.commands.session import Session
@@ -43,18 +40,17 @@ from sadik.commands.values import (
     unpack,
 )
 from sadik.comms.failure import decode_failure, encode_failure
-from sadik.comms.messages import decoded
 from sadik.comms.peers import Answer
 from sadik.config import LimitsConfig
-from sadik.env.awaiting import result_of, settle
+from sadik.env.awaiting import result_of
 from sadik.env.clock import monotonic_ns
 from sadik.errors import ProtocolError, SadikError, Unavailable
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
-from sadik.features.transactions.calls import RETURNS_MAX, CallService, CallsOfClient, WriteRequest
+from sadik.features.transactions.calls import RETURNS_MAX, CallService, CallsOfClient
 from sadik.features.transactions.interface import REPLICA, THIS_NODE
 from sadik.ids import NodeId
 from sadik.node.coordinator.batches import TICK_MS, TIMEOUT_MS_MAX
-from sadik.node.quorums.options import DEFAULT, RequestOptions
+from sadik.node.quorums.options import DEFAULT
 
 _NODE_COMMANDS: Final = {row.word.upper(): row for row in (native.WRITE, watching.MARK, *dumps.ROWS)}
 """Commands that only nodes send."""
@@ -79,8 +75,6 @@ class PipelineRunner(Protocol):
     def flush(self) -> None: ...
 
     def resume(self, pipeline: Pipeline) -> None: ...
-
-    def spawn(self, work: Coroutine[Any, Any, None]) -> object: ...
 
 
 class ForwardedCommands:
@@ -120,16 +114,13 @@ class Forwarding:
         self._enqueue, self._flush = executor.enqueue, executor.flush
         self._timeout_ms = limits.request_timeout_ms
         self._message_bytes_max = max(2 * limits.set_bytes_max, _MESSAGE_BYTES_MIN)
-        self._loop = asyncio.get_running_loop()
         self._is_stopped = False
         self.service = CallService(
             services.batches,
             services.peers,
             services.waking,
-            run_command=self._run_command,
             run_calls=self._run_calls,
             return_calls=self._return_calls,
-            run_write=self._run_write,
         )
 
     def stop(self) -> None:
@@ -144,11 +135,10 @@ class Forwarding:
             self._hold_back(node, runs)
             return
         messages: dict[object, list[Run]] = {}
-        is_shared = self._services.capabilities.takes_transactions
         for number, run in enumerate(runs):
             job = run[1][0]
             # A message is answered as a whole, so a command with a time limit of its own travels alone.
-            if not is_shared or (job.options is not DEFAULT and job.options.timeout_ms is not None):
+            if job.options is not DEFAULT and job.options.timeout_ms is not None:
                 kind: object = number
             elif (is_lengthy := _is_lengthy(run[1])) or run[0].returns:
                 kind = run[0].returns, is_lengthy, job.options.r, job.options.w
@@ -239,7 +229,7 @@ class Forwarding:
         """This node's fingerprints of the keys that the commands read. All runs have the same quorums."""
         services, fingerprints = self._services, []
         by_bucket: dict[bytes, dict[bytes, None]] = {}
-        for pipeline, jobs in runs if services.capabilities.takes_transactions else ():
+        for pipeline, jobs in runs:
             if pipeline.bucket not in by_bucket:
                 by_bucket[pipeline.bucket] = {}
             keys = by_bucket[pipeline.bucket]
@@ -341,46 +331,12 @@ class Forwarding:
         fingerprints: Sequence[KeyFingerprint],
         done: ReplyCallback,
     ) -> None:
-        """Send commands in the form that all members take."""
-        services = self._services
-        if services.capabilities.takes_transactions or (
-            services.capabilities.takes_calls and not _is_write(clients[0])
-        ):
-            count = 0
-            for client in clients:
-                count += len(client.commands)
-            services.forwarder.forward_calls(
-                node, clients, timeout_ms, fingerprints, partial(_unpack, node, count, done)
-            )
-        else:
-            self._executor.spawn(self._ask_earlier_version(node, clients[0], timeout_ms, done))
-
-    async def _ask_earlier_version(
-        self, node: NodeId, client: CallsOfClient, timeout_ms: int, done: ReplyCallback
-    ) -> None:
-        replies: list[Reply] = []
-        try:
-            if _is_write(client):
-                request = decoded(client.commands[0][2], WriteRequest)
-                replies.append(await self._services.forwarder.forward_write(node, request, timeout_ms))
-            else:
-                for words in client.commands:
-                    replies.append(await self._reply_in_resp(node, client, words, timeout_ms))
-        except Exception as failure:  # noqa: BLE001  The clients get the error.
-            done(failure)
-        else:
-            done(replies)
-
-    async def _reply_in_resp(
-        self, node: NodeId, client: CallsOfClient, words: list[bytes], timeout_ms: int
-    ) -> Reply:
-        try:
-            data = await self._services.forwarder.forward_command(
-                node, client.bucket, client.protocol, words, timeout_ms, client.options
-            )
-        except SadikError as failure:
-            return refusal(failure)
-        return _value_of(data) if is_reply(data) else checked_reply(Encoded(data))
+        count = 0
+        for client in clients:
+            count += len(client.commands)
+        self._services.forwarder.forward_calls(
+            node, clients, timeout_ms, fingerprints, partial(_unpack, node, count, done)
+        )
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
         """The reply of a given node to a command. Raises the errors of ``ReplyCallback``."""
@@ -397,12 +353,6 @@ class Forwarding:
 
     # The receiver.
 
-    def _run_calls(self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer) -> None:
-        """Run the commands of a message, and answer their packed replies."""
-        self._run(
-            clients, ForwardedCommands(partial(_packed, clients, self._message_bytes_max), answer), sent
-        )
-
     def _return_calls(
         self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer
     ) -> None:
@@ -415,26 +365,9 @@ class Forwarding:
         else:
             self._run_calls(clients, sent, answer)
 
-    def _run_command(
-        self, bucket: bytes, protocol: int, arguments: list[bytes], quorums: RequestOptions | None = None
-    ) -> Awaitable[bytes]:
-        """Run a command of an earlier version's node, and give its reply in RESP."""
-        client = CallsOfClient(bucket, protocol, [arguments], quorums)
-        return self._run_one(client, lambda jobs: encode(jobs[0].reply, protocol))
-
-    def _run_write(self, request: WriteRequest) -> Awaitable[bytes]:
-        """Run an HTTP write of an earlier version's node."""
-        client = CallsOfClient(request.bucket, 3, [native.words_of_write(request)])
-        return self._run_one(client, lambda jobs: native.write_reply_or_raise(jobs[0].reply))
-
-    def _run_one(self, client: CallsOfClient, payload_of: Callable[[list[Job]], bytes]) -> Awaitable[bytes]:
-        payload: asyncio.Future[bytes] = self._loop.create_future()
-        self._run([client], ForwardedCommands(payload_of, partial(settle, payload)), None)
-        return payload
-
-    def _run(
-        self, clients: list[CallsOfClient], message: ForwardedCommands, sent: SentFingerprints | None
-    ) -> None:
+    def _run_calls(self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer) -> None:
+        """Run the commands of a message, and answer their packed replies."""
+        message = ForwardedCommands(partial(_packed, clients, self._message_bytes_max), answer)
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
         budget, now_ns = ReplyBudget(REPLIES_BYTES, count), monotonic_ns(self._services.clock)
@@ -476,22 +409,6 @@ def _is_lengthy(jobs: list[Job]) -> bool:
     for job in jobs:
         is_lengthy |= job.command.is_lengthy
     return is_lengthy
-
-
-def _value_of(data: bytes) -> Reply:
-    """A reply in RESP as the value that CALLS would bring, if it is a string, an integer or a null.
-
-    Commands that consist of other commands look at such replies of their parts.
-    """
-    if data.startswith(b":"):
-        return int(data[1:])
-    if data in (b"_\r\n", b"$-1\r\n"):
-        return None
-    return data[data.index(b"\n") + 1 : -2] if data.startswith(b"$") else from_resp(data)
-
-
-def _is_write(client: CallsOfClient) -> bool:
-    return _NODE_COMMANDS.get(client.commands[0][0]) is native.WRITE
 
 
 def _unpack(node: NodeId, count: int, done: ReplyCallback, outcome: bytes | Exception) -> None:

@@ -323,7 +323,7 @@ class TransactionLoop:
         transaction = self._transaction
         if transaction.is_guessed:
             return False
-        if not (transaction.log or transaction.has_loans):
+        if not (transaction.log or transaction.changes_guards):
             return True
         return self._holder_of(0) is None and self._is_routed() and transaction.is_valid()
 
@@ -396,7 +396,7 @@ class TransactionLoop:
             if record.digest in outcome.of_reads:
                 return (outcome.of_writes if written else outcome.of_reads)[record.digest]
             has_failed = record.digest in outcome.of_writes
-            if has_failed and _asks_for_change(job) and not self._transaction.has_loans:
+            if has_failed and _asks_for_change(job) and not self._transaction.changes_guards:
                 # The command may have changed nothing only because of the write that has failed.
                 return outcome.of_writes[record.digest]
         return None

@@ -164,10 +164,8 @@ class Router:
             # EXEC would find a key unchanged since WATCH, although the client has read an older value.
             job.options = replace(job.options, r=None)
         together = job.keys if is_transaction and replication.is_linearizable else job.written
-        # An earlier version's choice holds. Otherwise the keys may have parted since the sender has chosen.
-        is_chosen = pipeline.is_sent and not (
-            job.need >= _COORDINATOR and self._services.batches.routes.is_checked
-        )
+        # The keys of an update may have parted since the sender has chosen this node.
+        is_chosen = pipeline.is_sent and job.need < _COORDINATOR
         is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
         if not is_whole and (replication.is_linearizable or not is_chosen):
             group_of = replication.part_group if command.cuts_keys else replication.step_group
@@ -193,9 +191,6 @@ class Router:
             node = self._services.routing.holder(bucket.name, key, job.context, pipeline.refusers)
         elif job.context and not replication.is_linearizable:
             node = self._services.routing.holder(bucket.name, key, job.context)
-        if is_transaction and node is not None and not self._services.capabilities.takes_transactions:
-            # An earlier version runs a transaction as one step only in an exact bucket, without scripts.
-            job.is_awaited = not replication.is_linearizable or _has_script(job)
         return node
 
 
@@ -212,10 +207,6 @@ async def _wait_for_coordinator(
         # The command may now go by way of any replica that knows the owner.
         pipeline.is_sent = False
     await services.takeover.next_routes(routes, until_ns)
-
-
-def _has_script(job: Job) -> bool:
-    return any(one.command is not None and one.command.is_script for one in job.inner or ())
 
 
 def _fits(first: Job, job: Job, is_local: bool) -> bool:

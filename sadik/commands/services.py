@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 from sadik.comms.peers import Peers
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy
-from sadik.features.capabilities import Capabilities
 from sadik.features.collections.local import LocalCollections
 from sadik.features.collections.reading import CollectionReader
 from sadik.features.collections.watches import Watches
@@ -129,7 +128,6 @@ class NodeServices(Protocol):
     waking: Waking
     takeover: Takeover
     barrier: Barrier
-    capabilities: Capabilities
     collections: LocalCollections
     collection_reader: CollectionReader
     watches: Watches

@@ -74,7 +74,7 @@ class SiblingValues:
         """Whether a list or stream ends with its next positions and values, and these."""
         job = Job(ENTRIES, [b"SADIK.ENTRIES", record.key, b"%d" % record.kind, position], [record.key])
         job.written = job.keys
-        job.need = ENTRIES.need if self._server.node.capabilities.takes_entries() else THIS_NODE
+        job.need = ENTRIES.need
         reply = await self._run(record.bucket, job)
         if isinstance(reply, Failure):
             native.write_reply_or_raise(reply)

@@ -36,7 +36,7 @@ from sadik.commands.values import NO_ARRAY, NOT_RUN, OK, Failure, Reply, size_of
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import LimitReached, SadikError
 from sadik.features.access.rights import Right
-from sadik.features.transactions.interface import COORDINATOR, LENDER
+from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 from sadik.node.quorums.options import DEFAULT
 
 _DEFERRED_COMMANDS: Final = frozenset({"echo", "ping", "time", "unwatch", *PUBLISHES})
@@ -116,7 +116,7 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
             written.update(dict.fromkeys(one.written))
     job.keys = list(keys | written)
     job.writes, job.is_blind = any(one.writes for one in job.inner), is_blind
-    job.written, job.need = list(written) or job.keys[:1], COORDINATOR if written else LENDER
+    job.written, job.need = list(written) or job.keys[:1], COORDINATOR if written else LIST_READER
     if not job.keys or _obstacle(job) is not None or any(bucket != session.bucket for bucket, _ in watched):
         # The commands may change the session, so no later command is admitted before they have run.
         job.is_awaited = pipeline.is_closed = True
@@ -231,15 +231,14 @@ def _with_other_replies(server: Services, session: Session, job: Job, reply: Rep
         return NOT_RUN
     if not isinstance(reply, list) or job.inner is None:
         return reply
-    # The coordinator of an earlier version publishes nothing, and answers only the commands on keys.
-    given, is_published = iter(reply), len(reply) > len(data_commands(job))
+    given = iter(reply)
     for one in job.inner:
         if one.command is None:
             assert isinstance(one.reply, Failure), "no command is queued inside of EXEC"
             server.instruments.error(one.reply)
         elif one.command.uses_data:
             one.reply = next(given)
-        elif is_published and one.command.name in PUBLISHES:
+        elif one.command.name in PUBLISHES:
             one.reply = next(given)
             if not isinstance(one.reply, Failure):
                 channel, is_sharded = one.arguments[1], one.command.name == "spublish"

@@ -130,7 +130,7 @@ class NotRun(Special):
 class Encoded(Special):
     """A reply that is RESP already, so that its items need no Python objects.
 
-    Kernels, Lua and nodes of earlier versions give such replies. The reply may also be the last part of a
+    Kernels and Lua give such replies. The reply may also be the last part of a
     long one, whose other parts are sent.
     """
 

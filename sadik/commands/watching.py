@@ -30,7 +30,7 @@ from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Failure, Reply, unwrapped
 from sadik.errors import LimitReached, SadikError
 from sadik.features.access.rights import Right
-from sadik.features.transactions.interface import COORDINATOR, ONE_NODE, THIS_NODE
+from sadik.features.transactions.interface import COORDINATOR, ONE_NODE
 from sadik.kernels import typed
 from sadik.node.data.records import Record
 
@@ -40,8 +40,6 @@ Address = tuple[bytes, bytes]
 KEYS_MAX: Final = 1024
 """Keys that one connection may watch."""
 _ASK_MS: Final = 1000
-_GUARD: Final = b"guard"
-"""The name of a guard among the loans of its key. No element of a list has this position."""
 
 
 def _mark_of(call: Call, record: Record) -> str:
@@ -55,7 +53,7 @@ def _mark_of(call: Call, record: Record) -> str:
         # shows that a write has left a member as it was.
         with suppress(LimitReached):
             transaction.members(record, record.kind)
-    return call.replication.mark(record, call.server.node.capabilities.takes_transactions)
+    return call.replication.mark(record)
 
 
 def mark(call: Call) -> Reply:
@@ -64,15 +62,13 @@ def mark(call: Call) -> Reply:
 
 
 async def _fetch_mark(call: Call, address: Address) -> str:
-    """The mark of a key at its coordinator. While versions are mixed, it is made of the key's state."""
+    """The mark of a key at its coordinator."""
     services, session = call.server.node, _session_for(call, address)
     bucket = services.buckets.get(address[0])
     found = await services.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
     if found is not None:
         return found
     job = job_of(session, MARK, [b"SADIK.MARK", address[1]])
-    if not services.capabilities.takes_transactions:
-        job.need = THIS_NODE
     return str(raise_if_error((await call.server.executor.run_jobs(session, [job]))[0]))
 
 
@@ -86,8 +82,10 @@ def are_unchanged(call: Call, watched: Mapping[Address, str]) -> bool:
     """Whether watched keys are as they were, and no other transaction holds one of their guards."""
     records = [(call.transaction.key(key), known) for (_, key), known in watched.items()]
     # All keys are looked at, so that one question to the replicas is enough.
-    lent = call.transaction.lent
-    are_same = [_has_mark(call, record, known) and _GUARD not in lent(record) for record, known in records]
+    are_same = [
+        _has_mark(call, record, known) and not call.transaction.is_guarded(record)
+        for record, known in records
+    ]
     return all(are_same)
 
 
@@ -120,7 +118,6 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
         len(job.keys) > 1
         or session.queue is not None
         or len(session.watched) + len(pipeline.jobs) > KEYS_MAX
-        or not services.capabilities.takes_transactions
         or services.buckets.is_exact(session.bucket)
     ):
         job.is_awaited = pipeline.is_closed = True
@@ -196,16 +193,16 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
 
 
 def guard(call: Call) -> Reply:
-    """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard. A guard ends like a loan."""
+    """SADIK.GUARD key {TAKE | RETURN}: 0 if another transaction has the guard."""
     transaction, record, word = call.transaction, call.record, option_word(call.arguments[2])
     if word == b"RETURN":
-        transaction.end_loans(record, [_GUARD])
+        transaction.set_guard(record, False)
     elif word != b"TAKE":
         raise CommandError(SYNTAX_ERROR)
-    elif _GUARD in transaction.lent(record):
+    elif transaction.is_guarded(record):
         return 0
     else:
-        transaction.lend(record, [_GUARD])
+        transaction.set_guard(record, True)
     return 1
 
 

@@ -30,7 +30,7 @@ class Endpoint(Generic[Request, Reply]):
         handler: Takes the sender and the request. The caller gets its result, or its ``SadikError``.
         timeout_ms: The limit of a call on fast links.
         round_trips: As in ``Peers.call``.
-        empty: The request that stands for a message without bytes, as earlier versions send it.
+        empty: The request that stands for a message without bytes.
     """
 
     def __init__(

@@ -27,26 +27,6 @@ from sadik.kernels.buffers import Buffer
 PROTOCOL_VERSION: Final = 3
 """The version in every frame header. Nodes of different versions refuse each other, and log it."""
 
-LEVEL: Final = 10
-"""The feature level of this version, which gossip spreads.
-
-Nodes of one protocol version work together at any levels. A feature is used only once all members have its
-level (``Membership.check_level``).
-
-    1   limits of users and buckets
-    2   passwords hashed in several passes
-    3   buckets whose updates are done anywhere; updates in FORWARD; commands that travel in groups;
-        buckets with slots; lists, streams and blocking pops; nodes of several processes; exact buckets
-    4   any commands in order in one CALLS; MULTI as one step; marks of watched keys; HTTP's writes in CALLS
-    5   pauses and conversions of buckets; the properties together and updates=one
-    6   other placements than balanced; the property resolver; addresses with the scheme of a transport
-    7   proofs that deletes may be forgotten; the property evict
-    8   consumer groups; fields that expire; notices of changed keys; sharded channels; monitors
-    9   views in heartbeats; numbers of published messages; reports of announced expiries;
-        generations of buckets; one owner for the exact partitions of a replica set
-    10  the property home; proofs and changes of buckets without the absent members
-"""
-
 DATA: Final = 0
 """Lane of requests and their replies."""
 BULK: Final = 1
@@ -95,10 +75,9 @@ class Kind(IntEnum):
     EXACT = 24
     """Any message between the replicas of an exact bucket (``features/consistent/messages.py``)."""
 
-    CALL = 32
-    """One Redis command with its reply in RESP, while not all members know CALLS (``CallRequest``)."""
+    # Kind 32 is retired, and must not be reused.
     WRITE = 33
-    """One write with context, while not all members take it in CALLS (``WriteRequest``)."""
+    """One write with context, between embedded nodes (``node/coordinator/writes.py``)."""
     SCAN = 34
     COUNT = 35
     EXPLAIN = 36

@@ -16,8 +16,6 @@ from sadik.env.listeners import Listeners
 from sadik.errors import ProtocolError
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
-from sadik.node import levels
-from sadik.node.hooks import Feature
 from sadik.node.node import Node
 
 _RECORD: Final = b"settings"
@@ -32,19 +30,17 @@ class SharedSettings(Packed, array_like=True, frozen=True):
     settings: dict[Name, tuple[Unsigned, _Value]]
 
 
-class ClusterSettings(Feature):
+class ClusterSettings:
     """The settings as one node knows them.
 
     Attributes:
         on_change: Called after a change, here or elsewhere.
-        is_suspended: A member has a version without this table, so no setting has an effect yet.
     """
 
     name: Final = "settings"
 
     def __init__(self, node: Node) -> None:
         self.on_change: Listeners[[]] = Listeners()
-        self.is_suspended = False
         self.summary = TableSummary()
         self._node, self._engine = node, node.engine
         self._settings: dict[str, tuple[int, str]] = {}
@@ -67,18 +63,11 @@ class ClusterSettings(Feature):
         """The value of a setting; empty if nobody has set it."""
         return self._settings.get(name, (0, ""))[1]
 
-    def on_tick(self, now_ns: int) -> None:
-        is_suspended = not self._node.members.has_level(levels.NOTICES)
-        if is_suspended != self.is_suspended:
-            self.is_suspended = is_suspended
-            self.on_change()
-
     async def change(self, name: str, value: str) -> None:
         """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
         changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
         await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
-        if not self.is_suspended:
-            await self._endpoint.ask_all(self._node.members.linked(), self.export())
+        await self._endpoint.ask_all(self._node.members.linked(), self.export())
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """The whole table, for ``merge`` on another node."""

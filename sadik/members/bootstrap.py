@@ -20,7 +20,7 @@ from typing import Final
 
 from sadik.comms.link import HANDSHAKE_TOO_LONG
 from sadik.comms.links import Links
-from sadik.comms.messages import LEVEL, Kind, Packed, Unsigned, decoded, encode
+from sadik.comms.messages import Kind, Packed, Unsigned, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
@@ -30,6 +30,7 @@ from sadik.errors import CorruptRecord, ProtocolError, SadikError, Unavailable
 from sadik.ids import NodeId, node_of
 from sadik.members.layout import REPLICAS_DEFAULT, Layout
 from sadik.members.layout_node import LayoutNode
+from sadik.members.levels import LEVEL
 from sadik.members.persistence import ALIVE, LAYOUT, MEMBERS, load_layout, load_members
 from sadik.members.placements import BALANCED, Placement
 from sadik.members.staging import LayoutState

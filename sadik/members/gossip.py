@@ -21,9 +21,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from sadik.comms.messages import LEVEL, Packed, Unsigned, decoded, encode
-from sadik.errors import ProtocolError, StorageError, Unavailable
+from sadik.comms.messages import Packed, Unsigned, encode
+from sadik.errors import ProtocolError, StorageError
 from sadik.ids import NodeId
+from sadik.members.levels import LEVEL
 from sadik.members.proof_record import GossipedProofs
 from sadik.members.summary import RECORDS_MAX, TableSummary
 
@@ -65,7 +66,8 @@ class GossipMessage(Packed, frozen=True):
         sums: Digests of the sender's summaries.
         slots: The sums of the slots, for tables that seem to differ.
         level: The sender's ``LEVEL``.
-        wall_ms, is_degraded: The result of ``MemberHealth.told``; 0 from a node that sends none.
+        wall_ms: The sender's wall clock.
+        retired: Always false.
         proofs: ``ProofRecord.told``.
     """
 
@@ -75,7 +77,7 @@ class GossipMessage(Packed, frozen=True):
     slots: dict[str, bytes]
     level: Unsigned = 0
     wall_ms: Unsigned = 0
-    is_degraded: bool = False
+    retired: bool = False
     proofs: GossipedProofs | None = None
 
 
@@ -87,16 +89,12 @@ class GossipResult(NamedTuple):
         rejected: Exports that could not be merged, with the reasons.
         agrees: The sender knows everything that this node knows, and the other way round.
         is_news: Something has changed here, or there since the sender's last message.
-        wall_ms, is_degraded, proofs: As the message tells them.
     """
 
     changed: tuple[str, ...]
     rejected: tuple[str, ...]
     agrees: bool
     is_news: bool
-    wall_ms: int
-    is_degraded: bool
-    proofs: GossipedProofs | None = None
 
 
 @dataclass(slots=True)
@@ -118,15 +116,12 @@ class Gossip:
 
     Args:
         shared: The tables, in the order in which they are sent and merged. Urgent ones come first.
-    Attributes:
-        levels: Feature level of each node, as it has told last.
     """
 
     def __init__(self, shared: Sequence[SharedTable]) -> None:
         self._shared: list[SharedTable] = []
         for table in shared:
             self.add(table)
-        self.levels: dict[NodeId, int] = {}
         self._known: dict[NodeId, _PeerTables] = {}
 
     def add(self, table: SharedTable) -> None:
@@ -137,9 +132,7 @@ class Gossip:
         """Drop the state of gossip with a node, because it may have restarted and lost records."""
         self._known.pop(node, None)
 
-    def message(
-        self, node: NodeId, wall_ms: int = 0, is_degraded: bool = False, proofs: GossipedProofs | None = None
-    ) -> bytes:
+    def message(self, node: NodeId, wall_ms: int = 0, proofs: GossipedProofs | None = None) -> bytes:
         """Encode a request or reply, with what the node seems to lack."""
         known = self._known.setdefault(node, _PeerTables())
         exports, slots = {}, {}
@@ -155,15 +148,10 @@ class Gossip:
                 slots[name] = summary.slots()
             known.told[name] = summary.number
         sums = {item.name: item.summary.digest() for item in self._shared}
-        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, is_degraded, proofs))
+        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, False, proofs))
 
-    def learn(self, node: NodeId, message: bytes) -> GossipResult:
-        """Merge a message of another node.
-
-        Raises:
-            ProtocolError: Not a gossip message; nothing is changed.
-        """
-        received = decoded(message, GossipMessage)
+    def learn(self, node: NodeId, received: GossipMessage) -> GossipResult:
+        """Merge a message of another node."""
         changed, rejected = [], []
         for item in self._shared:
             if (data := received.exports.get(item.name)) is None:
@@ -177,29 +165,15 @@ class Gossip:
         known = self._known.setdefault(node, _PeerTables())
         is_news = bool(changed) or received.sums != known.digests
         known.digests, known.slots = received.sums, received.slots
-        self.levels[node] = received.level
         differing = self._differing(known)
         for item in self._shared:
             if item not in differing:
                 known.told[item.name] = item.summary.number
-        told = received.wall_ms, received.is_degraded, received.proofs
-        return GossipResult(tuple(changed), tuple(rejected), not differing, is_news, *told)
+        return GossipResult(tuple(changed), tuple(rejected), not differing, is_news)
 
     def has_same(self, node: NodeId, table: SharedTable) -> bool:
         """Whether a node's last message has shown that it has all of a table."""
         return node in self._known and self._known[node].digests.get(table.name) == table.summary.digest()
-
-    def check_level(self, nodes: Iterable[NodeId], level: int, what: str) -> None:
-        """Raise ``Unavailable`` unless all given nodes have a feature level (``messages.LEVEL``).
-
-        Args:
-            what: The feature, in the plural, for the error message.
-        """
-        lacking = sorted(node for node in nodes if self.levels.get(node, -1) < level)
-        if unheard := [node for node in lacking if node not in self.levels]:
-            raise Unavailable(f"{what} wait for word of the version of node {', '.join(unheard)}: it is down")
-        if lacking:
-            raise Unavailable(f"{what} need a newer version of Sadik on node {', '.join(lacking)}")
 
     def _differing(self, known: _PeerTables) -> list[SharedTable]:
         """The tables whose digests differ from the last ones that a peer has sent.

@@ -1,4 +1,4 @@
-"""Clock offsets and degraded nodes, as gossip reports them.
+"""Clock offsets, as gossip reports them.
 
 Each node detects by itself that its clock is off. The cluster's time is the lower median of all clocks. So of
 two nodes the one behind counts as right: the other one accepts its writes, but not the other way round.
@@ -19,42 +19,28 @@ _MS = 1_000_000
 
 
 class MemberHealth:
-    """The clock offsets of linked nodes, and which nodes are degraded.
-
-    Attributes:
-        is_degraded: Others should coordinate in the place of this node.
-        degraded: The nodes that report themselves as degraded.
-    """
+    """The clock offsets of linked nodes."""
 
     def __init__(self, clock: Clock) -> None:
-        self.is_degraded = False
-        self.degraded: frozenset[NodeId] = frozenset()
         self._clock = clock
         # How far a clock is ahead of the monotonic one here, at least and at most.
         self._clocks: dict[NodeId, tuple[int, int]] = {}
         # The wall clock of each node when its link ended, at least.
         self._final_ms: dict[NodeId, int] = {}
 
-    def told(self) -> tuple[int, bool]:
-        """The wall clock, and whether this node is degraded, for a message."""
-        return max(0, self._clock.wall_ms()), self.is_degraded
-
-    def note(self, node: NodeId, wall_ms: int, is_degraded: bool, asked_ns: int | None = None) -> None:
-        """Record the clock and the health that a node has sent.
+    def note(self, node: NodeId, wall_ms: int, asked_ns: int | None = None) -> None:
+        """Record the clock that a node has sent.
 
         Args:
             wall_ms: 0 from a node that does not say.
             asked_ns: When the request was sent that the message answers. None for a message that is no reply,
                 and whose age is therefore unknown.
         """
-        if is_degraded != (node in self.degraded):
-            self.degraded ^= {node}
         if wall_ms and asked_ns is not None:
             self._clocks[node] = wall_ms - self._clock.monotonic_ns() // _MS, wall_ms - asked_ns // _MS
 
     def forget(self, node: NodeId) -> None:
         """Forget a node whose link has ended. A monotonic clock may miss the time that a machine sleeps."""
-        self.degraded -= {node}
         if node in self._clocks:
             self._final_ms[node] = self._clocks.pop(node)[0] + self._clock.monotonic_ns() // _MS
 

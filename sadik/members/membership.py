@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
+from sadik.comms.dial import LogThrottle
 from sadik.comms.links import Links
 from sadik.comms.messages import DATA, Kind, decoded, encode
 from sadik.comms.peers import Peers
@@ -43,18 +44,18 @@ from sadik.members.bootstrap import (
 )
 from sadik.members.commits import Commits
 from sadik.members.distances import nearest_first
-from sadik.members.gossip import Gossip, GossipResult, SharedTable
+from sadik.members.gossip import Gossip, GossipMessage, GossipResult, SharedTable
 from sadik.members.health import MemberHealth
 from sadik.members.layout import STEP_DESCRIPTIONS, Layout
 from sadik.members.layout_change import LayoutChange
+from sadik.members.levels import OLDEST, MemberLevels, version_refusal
 from sadik.members.move_reports import MoveReport, MoveReports
 from sadik.members.ordering import PreferenceBuilder
-from sadik.members.own_address import TRANSPORTS_LEVEL, OwnAddress
 from sadik.members.own_record import OwnRecord, admission
 from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import LayoutPlan
 from sadik.members.proof_record import OLD_COPY, GossipedProofs, ProofRecord
-from sadik.members.staging import PLACEMENTS_LEVEL, LayoutState
+from sadik.members.staging import LayoutState
 from sadik.members.state import Member, as_document, presence, refusal
 from sadik.members.statistics import MembersStatistics
 from sadik.members.view import View
@@ -95,7 +96,7 @@ class Membership:
     Attributes:
         state: The layout and staged changes. Read only: changes go through the methods here.
         commits: Changes the layout.
-        health: Clock offsets, and degraded nodes.
+        health: Clock offsets.
         proofs: The proofs by which deletes are forgotten.
         reports: The step of the layout that each node has reached.
         view: The current view.
@@ -121,7 +122,7 @@ class Membership:
         compute: Callable[[Work, Done], None],
         shared: Sequence[SharedTable] = (),
         seeds: Sequence[Address] = (),
-        level_needed: Callable[[], int] = lambda: 0,
+        level_needed: Callable[[], int] = lambda: OLDEST,
     ) -> None:
         self.facts = facts
         self.me = facts.node
@@ -146,8 +147,8 @@ class Membership:
         self._links: dict[NodeId, Identity] = {}
         self._heard: dict[NodeId, None] = {}
         self._stopping: set[NodeId] = set()
-        # The last run of each node that has told of a level below ``level_needed``.
-        self._outdated: dict[NodeId, int] = {}
+        self._levels = MemberLevels(stored, store)
+        self._log_throttle = LogThrottle(clock)
         self._since: dict[NodeId, tuple[int, int]] = {}
         self._dialled: dict[NodeId, str] = {}
 
@@ -160,10 +161,6 @@ class Membership:
         self._unspread = False
         self._subscribers: list[Callable[[View], None]] = []
 
-        self._addresses = "", "", ""
-        self._address = OwnAddress(
-            self._table, self.check_level, lambda reason: self._note_fault(partial(self._own.fail, reason))
-        )
         self._own = OwnRecord(facts, self._table, clock)
         self.commits = Commits(
             self.me,
@@ -194,15 +191,8 @@ class Membership:
 
     def set_addresses(self, *, peer: str, resp: str, http: str) -> None:
         """Publish the addresses of this node, once its listeners are bound."""
-        self._addresses = peer, resp, http
-        self._own.move(peer=self._address.told(peer), resp=resp, http=http)
+        self._own.move(peer=peer, resp=resp, http=http)
         self.local_change()
-
-    def _tell_address(self) -> None:
-        """Publish an address that was withheld, if all members can read it by now."""
-        peer, resp, http = self._addresses
-        if self._address.is_withheld and self._address.told(peer):
-            self.set_addresses(peer=peer, resp=resp, http=http)
 
     def start(self) -> None:
         """Dial seeds and members, and begin the rounds, on the running event loop."""
@@ -257,10 +247,7 @@ class Membership:
 
         Raises:
             InvalidRequest: It does not fit, or the node that comes in is no member.
-            Unavailable: It changes the placement, and some member may not know of placements.
         """
-        if change.placement is not None:
-            self.check_level(PLACEMENTS_LEVEL, f"changes to the placement {change.placement.name}")
         self.state.stage(self._with_member_labels(change))
         self.local_change()
 
@@ -321,47 +308,36 @@ class Membership:
         if self._running and node in self._links and len(self._tasks) <= TASKS_MAX:
             self._spawn(partial(self._gossip_with, node))
 
-    def tell_health(self, is_degraded: bool) -> None:
-        """Tell others whether they should coordinate in the place of this node."""
-        if is_degraded != self.health.is_degraded:
-            self.health.is_degraded = is_degraded
-            self.local_change()
-
-    async def tell_stop(self, timeout_ms: int) -> None:
-        """Tell all nodes at once that others should coordinate in the place of this one, because it stops."""
-        self.health.is_degraded = True
-        await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in self.linked()))
-
     def note_stop(self, node: NodeId) -> None:
         """Count a node as down in the view, because it is about to close its link."""
         if node in self._links:
             self._stopping.add(node)
             self._update_view()
 
-    @property
-    def levels(self) -> dict[NodeId, int]:
-        """The feature level that each node has told last. The table stays current."""
-        return self._gossip.levels
-
     def share(self, table: SharedTable) -> None:
         """Gossip a further table. Call ``local_change`` after each change of it."""
         self._gossip.add(table)
 
-    def has_level(self, level: int) -> bool:
-        """Return False if a member has reported a lower feature level. Silent members do not count."""
-        for node, reported in self._gossip.levels.items():
-            if reported < level and node in self.present():
-                return False
-        return True
+    def level_of(self, node: NodeId) -> int | None:
+        """Return the feature level of another member's latest run, or None if it is unknown."""
+        run = self._links.get(node) or self._table.get(node)
+        return None if run is None else self._levels.of(node, run.actor)
 
-    def check_level(
-        self, level: int, what: str, *, told_only: bool = False, among: Sequence[NodeId] = ()
-    ) -> None:
-        """Raise ``Unavailable`` unless the nodes ``among``, by default all members, have a feature level."""
-        if told_only and self.has_level(level):
-            return
-        nodes = self.present() & self._gossip.levels.keys() if told_only else {*among} or self.present()
-        self._gossip.check_level(nodes - {self.me}, level, what)
+    def has_level(self, level: int) -> bool:
+        """Return True if all members are known to have a feature level."""
+        return all((self.level_of(node) or 0) >= level for node in self.present() - {self.me})
+
+    def check_level(self, level: int, what: str, *, among: Sequence[NodeId] = ()) -> None:
+        """Raise ``Unavailable`` unless the nodes ``among``, by default all members, have a feature level.
+
+        Args:
+            what: The feature, in the plural, for the error message.
+        """
+        levels = {node: self.level_of(node) for node in sorted(among or self.present()) if node != self.me}
+        if unheard := [node for node, known in levels.items() if known is None]:
+            raise Unavailable(f"{what} wait for word of the version of node {', '.join(unheard)}: it is down")
+        if lacking := [node for node, known in levels.items() if (known or 0) < level]:
+            raise Unavailable(f"{what} need a newer version of Sadik on node {', '.join(lacking)}")
 
     def present(self) -> set[NodeId]:
         """The members that have not left, whether they are up or down."""
@@ -433,22 +409,15 @@ class Membership:
 
     def _why_outdated(self, identity: Identity) -> str:
         """Return the refusal for a run of a node whose version is too old, or ``""``."""
-        if self._outdated.get(identity.node) != identity.actor:
-            return ""
-        return self._needs_newer(identity.node)
+        level = self._levels.of(identity.node, identity.actor)
+        return "" if level is None else version_refusal(identity.node, level, self.level_needed())
 
-    def _needs_newer(self, node: NodeId) -> str:
-        placement = self.state.other_placement
-        what = "all buckets" if placement is None else f"a layout with the placement {placement.name}"
-        if scheme := self._table.other_transport():
-            what = f"addresses of the transport {scheme}"
-        return f"node {node} needs a newer version of Sadik, because it cannot read {what}"
-
-    def _cannot_read(self, level: int) -> bool:
-        """True if the cluster uses a transport or placement that nodes of this feature level lack."""
-        if level < TRANSPORTS_LEVEL and self._table.other_transport():
-            return True
-        return level < PLACEMENTS_LEVEL and self.state.other_placement is not None
+    def _refuse_outdated(self, node: NodeId, level: int) -> None:
+        """Raise ``InvalidRequest``, and log a warning, if a node's version is too old for this cluster."""
+        if reason := version_refusal(node, level, self.level_needed()):
+            if self._log_throttle.is_due(reason):
+                log.warning("%s", reason, extra={"subject": node})
+            raise InvalidRequest(reason)
 
     def _on_up(self, identity: Identity) -> None:
         if identity.cluster_id != self.facts.cluster_id or identity.node == self.me:
@@ -488,8 +457,7 @@ class Membership:
         return reply
 
     def _on_join(self, sender: NodeId, payload: bytes) -> bytes:
-        if self._cannot_read(decoded(payload, JoinRequest).level):
-            raise InvalidRequest(self._needs_newer(sender))
+        self._refuse_outdated(sender, decoded(payload, JoinRequest).level)
         layout = self.state.layout
         if not layout.version:
             raise Unavailable(f"node {self.me} has not heard of its cluster's layout itself yet")
@@ -544,8 +512,6 @@ class Membership:
 
     async def round(self) -> None:
         """Gossip with a random live node, store changes, and close the links to nodes that have left."""
-        self._tell_address()
-        self._address.on_round()
         self._drop_links()
         self._store_changes()
         self._update_view()
@@ -587,7 +553,7 @@ class Membership:
         return self._learn(node, reply, asked_ns)
 
     def _message(self, node: NodeId) -> bytes:
-        return self._gossip.message(node, *self.health.told(), self.proofs.told())
+        return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.told())
 
     def _refuse_old_copy(self, node: NodeId, told: GossipedProofs) -> None:
         """Raise InvalidRequest if this node or the other one runs on an old copy of its directory.
@@ -606,19 +572,15 @@ class Membership:
             raise InvalidRequest(f"node {node} runs on an old copy of its data directory")
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> GossipResult:
-        learned = self._gossip.learn(node, message)
-        level = self._gossip.levels[node]
-        is_outdated = level < self.level_needed() or self._cannot_read(level)
-        if is_outdated and (identity := self._links.get(node)):
-            # That node would ignore the properties or the layout, and so misplace keys, or answer without an
-            # owner.
-            if not self._why_outdated(identity):
-                self._outdated[node] = identity.actor
-                log.warning("%s", self._why_outdated(identity), extra={"subject": node})
-            raise InvalidRequest(self._why_outdated(identity))
-        if learned.proofs is not None:
-            self._refuse_old_copy(node, learned.proofs)
-        self.health.note(node, learned.wall_ms, learned.is_degraded, asked_ns)
+        received, identity = decoded(message, GossipMessage), self._links.get(node)
+        if identity is not None and self._levels.note(node, identity.actor, received.level):
+            self._store_changes()
+        # The node's tables are not merged. The next round closes its link, and its handshakes then fail.
+        self._refuse_outdated(node, received.level)
+        learned = self._gossip.learn(node, received)
+        if received.proofs is not None:
+            self._refuse_old_copy(node, received.proofs)
+        self.health.note(node, received.wall_ms, asked_ns)
         self._last_gossip_ns = self._clock.monotonic_ns()
         if learned.rejected:
             self._counts["rejected"] += len(learned.rejected)
@@ -626,7 +588,6 @@ class Membership:
         if learned.changed:
             self._counts["changes"] += 1
             self._apply_changes()
-        self._tell_address()
         return learned
 
     def linked(self) -> list[NodeId]:
@@ -706,6 +667,7 @@ class Membership:
                 self._store(ALIVE, encode_alive(now_ms))
                 self._alive_stored_ms = now_ms
             self._persistence.store()
+            self._levels.save()
         except (InvalidRequest, StorageError) as error:
             log.warning("members and layout cannot be kept: %s", error)
 

@@ -43,9 +43,6 @@ from sadik.parts import PLACEMENTS, PartGroup
 STAGED_MAX: Final = 2 * NODES_MAX
 """The most changes that may be staged until the next commit. Changes that were taken back count, too."""
 
-PLACEMENTS_LEVEL: Final = 6
-"""The feature level of nodes that support placements (``comms.messages.LEVEL``)."""
-
 _STAMP_MAX: Final = 1 << 63
 
 
@@ -162,17 +159,6 @@ class LayoutState:
     def staged(self) -> tuple[LayoutChange, ...]:
         """Changes that the next commit makes, by node."""
         return tuple(self._staged[node] for node in sorted(self._staged) if not _reverted(self._staged[node]))
-
-    @property
-    def other_placement(self) -> Placement | None:
-        """A placement that is staged, or a non-default one that is in force; else None.
-
-        Below ``PLACEMENTS_LEVEL`` nodes cannot read such a state.
-        """
-        if (staged := self._staged.get(NO_NODE)) and staged.placement is not None:
-            return staged.placement
-        layouts = filter(None, (self.layout, self.layout.before))
-        return next((layout.placement for layout in layouts if layout.placement != BALANCED), None)
 
     def digest(self) -> bytes:
         """A digest of 16 bytes of the layout and the staged changes."""

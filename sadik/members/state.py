@@ -182,7 +182,6 @@ class MemberTable(NodeRecordTable[Member]):
         super().__init__(_rank, _packed)
         # The number of the last change, and the answer of ``present`` then.
         self._present: tuple[int, set[NodeId]] = -1, set()
-        self._scheme = -1, ""
         for record in records:
             self.put(record)
 
@@ -191,13 +190,6 @@ class MemberTable(NodeRecordTable[Member]):
         if self._present[0] != self.summary.number:
             self._present = self.summary.number, {one.node for one in self.records() if one.state != "left"}
         return self._present[1].copy()
-
-    def other_transport(self) -> str:
-        """The scheme of some member's address that is not TCP, or ``""``. The result is cached."""
-        if self._scheme[0] != self.summary.number:
-            schemes = [one.peer.partition("://")[0] for one in self.records() if "://" in one.peer]
-            self._scheme = self.summary.number, min(schemes, default="")
-        return self._scheme[1]
 
     @property
     def is_full(self) -> bool:

@@ -69,7 +69,7 @@ class Barrier:
             self._held.remove(token)
 
     async def requests_ended(self, timeout_ms: int) -> bool:
-        """Wait for the end of all requests and loans that exist now; False if the time is over first."""
+        """Wait for the end of all requests and guards that exist now; False if the time is over first."""
         return await _ended([*self._senders, *self._commands], timeout_ms)
 
     async def drain(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:

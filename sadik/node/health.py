@@ -13,7 +13,6 @@ A degraded node coordinates if no other replica can.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from sadik.env.listeners import Listeners
@@ -52,9 +51,8 @@ class NodeHealth:
         trouble: The error with which this node refuses writes, if it is degraded itself.
         is_stopping: This node is degraded for good.
         node: This node.
-        member_health: The health of the members, by gossip.
-        tell: Gossips whether this node is degraded, for nodes of earlier versions.
-        on_change: Called when this node, or by gossip another one, has become degraded or well.
+        member_health: The clock offsets of the members.
+        on_change: Called when this node has become degraded or well.
     """
 
     def __init__(
@@ -63,20 +61,18 @@ class NodeHealth:
         store: Store,
         clock_offset_max_ms: int,
         member_health: MemberHealth,
-        tell: Callable[[bool], None],
     ) -> None:
         self.degraded: frozenset[NodeId] = frozenset()
         self.troubled: frozenset[NodeId] = frozenset()
         self.trouble: SadikError | None = None
         self.is_stopping = False
         self.member_health = member_health
-        self.tell = tell
         self.on_change: Listeners[[]] = Listeners()
         self.node = node
         self.clock = store.clock
         self._store = store
         self._offset_max_ms = clock_offset_max_ms
-        self._seen = False, False, self.member_health.degraded
+        self._seen = False, False
         self._checked_ns = 0
         self._last: StorageError | None = None
 
@@ -89,11 +85,9 @@ class NodeHealth:
         """Find out whether this node is degraded now. This takes some microseconds."""
         now_ns = self.clock.monotonic_ns()
         self.trouble = self._clock_trouble() or self._disk_trouble(now_ns) or self._memory_trouble()
-        seen = self.trouble is not None, self.is_stopping, self.member_health.degraded
+        seen = self.trouble is not None, self.is_stopping
         if seen != self._seen:
             self._seen = seen
-            if not self.is_stopping:
-                self.tell(self.trouble is not None)
             self.on_change()
 
     def note_stop(self) -> None:

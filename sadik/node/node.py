@@ -20,12 +20,12 @@ from sadik.config import NodeConfig
 from sadik.errors import StorageError
 from sadik.hashing.address_hash import hash_with
 from sadik.ids import NodeId
+from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.node import levels, maintenance
+from sadik.node import maintenance
 from sadik.node.background import BackgroundRunner, BackgroundWorker, WorkProgress
 from sadik.node.barrier import Barrier
-from sadik.node.buckets.compatibility import level_needed
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.cluster_state import ClusterState
@@ -197,13 +197,13 @@ class Node:
             compute=self._worker.compute,
             shared=[self.buckets],
             seeds=config.seed_nodes,
-            level_needed=partial(level_needed, self.buckets),
+            level_needed=self._level_needed,
         )
 
     def _build_request_path(self) -> None:
         config, store, hints, members, peers = self.config, self.store, self.hints, self.members, self.peers
         offset_max_ms, key = config.limits.clock_offset_max_ms, context_key(self.identity.cluster_id)
-        self.health = NodeHealth(self.id, store, offset_max_ms, members.health, members.tell_health)
+        self.health = NodeHealth(self.id, store, offset_max_ms, members.health)
         self.fallback = FallbackCoordinator(store, hints, self.hint_sync, self.entropy)
         self.batches = batches = Batches(
             node=self.id,
@@ -427,6 +427,10 @@ class Node:
         """Build the garbage collector. Storage, membership and the request path exist by now."""
         return Collector(self.store, self.clock, self.config.limits.horizon_ms, self._collect_exact)
 
+    def _level_needed(self) -> int:
+        """Return the feature level that a node needs to read the properties of all buckets."""
+        return levels.HOMES if any(kind.home for kind in self.buckets.kinds()) else levels.OLDEST
+
     def _serve_writes(self) -> None:
         self.coordinator.serve_writes()
 
@@ -528,7 +532,6 @@ class Node:
         self.peers.limits.refresh()
         self.batches.set_timeout(self.request_timeout_ms)
         self.health.look()
-        self.batches.on_level(self.members.has_level(levels.FORWARDED_UPDATES))
         now_ns = self.clock.monotonic_ns()
         self.load.on_tick(now_ns, self.peers.limits.request_extra_ms * 1_000_000)
         self.takeover.on_tick(now_ns)
@@ -538,7 +541,6 @@ class Node:
             feature.on_tick(now_ns)
 
     def _on_view(self, view: View) -> None:
-        self.batches.on_level(self.members.has_level(levels.FORWARDED_UPDATES))
         self.takeover.on_view(view)
         self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
         self.readiness.was_ready()
@@ -603,8 +605,5 @@ class Node:
             self.cluster_state.store(_REFILL, b"%d" % is_empty)
         self.takeover.on_refill(is_under_way=is_empty)
 
-    def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill | None:
-        if self.takeover.has_earlier_version:
-            # That version holds a page back after it has read it, and an eviction would not wait for that.
-            return None
+    def _refill(self, peer: NodeId, progress: ExchangeProgress, on_page: Callable[[], None]) -> Refill:
         return Refill(peer, progress, on_page, fetcher=self._fetcher, source=self.copies, peers=self.peers)

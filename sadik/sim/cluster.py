@@ -183,10 +183,6 @@ class SimCluster:
         """The serving nodes of the layout whose engines may have lost unknown records."""
         return [one.name for one in self.up() if one.node.engine.in_doubt and one.node.members.view.me >= 0]
 
-    def has_loans(self) -> bool:
-        """Whether a node that serves hides an element that it has lent."""
-        return not all(one.node.collections.loans.is_empty for one in self.up())
-
     def is_moving(self) -> bool:
         """Whether any serving node still has a layout change in progress."""
         return not all(one.node.members.state.layout.is_settled for one in self.up())

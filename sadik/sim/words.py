@@ -32,7 +32,7 @@ from sadik.features.consistent.messages import (
     Round,
 )
 from sadik.features.consistent.voting import CONDITIONS, Position
-from sadik.features.transactions.calls import CallRequest, CallsRequest
+from sadik.features.transactions.calls import CallsRequest
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
@@ -180,7 +180,7 @@ class Captions:
             # The receiver of passed sets answers their coordinator, and not the relay.
             asker = decoded(payload, Passed).origin if kind == Kind.PASSED else sender
             self._keys_by_request[asker, receiver, request] = keys
-        if kind & ~REPLY in (Kind.CALL, Kind.CALLS):
+        if kind & ~REPLY == Kind.CALLS:
             return words, [key for command in keys or asked if (key := command.partition(" ")[2])]
         return words, keys or asked
 
@@ -202,11 +202,9 @@ class Captions:
             case Kind.FORWARD:
                 keys, words = zip(*self._describe_operations(payload), strict=True)
                 return f"FORWARD {', '.join(words)}", list(keys)
-            case Kind.CALL:
-                return _describe_calls("CALL", [msgspec.msgpack.decode(payload, type=CallRequest).arguments])
             case Kind.CALLS:
                 clients = msgspec.msgpack.decode(payload, type=CallsRequest).clients
-                return _describe_calls("CALLS", [words for client in clients for words in client.commands])
+                return _describe_calls([words for client in clients for words in client.commands])
             case Kind.COPY:
                 partitions = unpack(decode_request(payload).partitions, 2)
                 return f"COPY partitions {', '.join(map(str, partitions))}", []
@@ -381,7 +379,7 @@ def _int64s(data: Buffer) -> memoryview:
     return memoryview(data).cast("B").cast("q")
 
 
-def _describe_calls(name: str, commands: list[list[bytes]]) -> tuple[str, list[str]]:
+def _describe_calls(commands: list[list[bytes]]) -> tuple[str, list[str]]:
     """Return the caption of a message with commands, and the name and key of each command."""
     shown = [" ".join(text(one) for one in words[:2]) for words in commands]
-    return f"{name} {', '.join(shown)}", shown
+    return f"CALLS {', '.join(shown)}", shown

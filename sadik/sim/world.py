@@ -169,7 +169,6 @@ class World:
             self.loop.post(node.process, self.loop.now_s, node.node.collect)
         await final.read_everything()
         await final.look_at_types()
-        await self._until_loans_end()
         await final.browse_queues()
         # Slow replies may have caused new hints, and the reads may have found damaged records.
         try:
@@ -334,16 +333,6 @@ class World:
                 return self.now_ms()
             await asyncio.sleep(_POLL_S)
         return -1
-
-    async def _until_loans_end(self) -> None:
-        """Wait until all loans end. A loan whose reply was lost hides its job for a while."""
-        cluster = self.cluster
-        try:
-            await cluster.wait_until(
-                lambda: not (self.history.faults and cluster.has_loans()), "all loans end", READY_S
-            )
-        except NotInTime as error:
-            self.findings.add("E6", str(error))
 
     # Events of nodes.
 

@@ -60,7 +60,7 @@ class SlotCluster(Cluster):
         node = await super().open(name, **options)
         server = self.lives[name].server = self._serve(self.lives[name])
         server.pubsub.connect(node.peers)
-        server.monitors.connect(node.peers, node.members.check_level)
+        server.monitors.connect(node.peers)
         server.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
         if name in self.places:
             server.cluster.announce(*map(Address.parse, self.places[name]))

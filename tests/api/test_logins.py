@@ -7,7 +7,7 @@ import hashlib
 
 import pytest
 
-from sadik.errors import Overloaded, Unavailable
+from sadik.errors import Overloaded
 from sadik.features.access.rights import OPERATOR
 from sadik.features.access.users import Account
 from sadik.sim.outside import EPOCH_MS
@@ -149,15 +149,12 @@ def test_password_is_hashed_as_owasp_asks(monkeypatch: pytest.MonkeyPatch) -> No
     assert kept == kept[:16] + key + b"\5"
 
 
-def test_password_is_kept_as_all_nodes_can_read_it() -> None:
-    """Those of level 1 know one pass. A hash of theirs goes on working, and takes as long to check."""
+def test_password_hash_of_one_pass_stays_valid() -> None:
+    """Earlier versions have stored such hashes. A wrong password takes as long to check as usual."""
 
     async def story() -> None:
-        old, new = logins(SECRET), logins(SECRET)
-        old._check_level = lacking
-        kept = {name: await known.keep_password(PASSWORD) for name, known in (("old", old), ("new", new))}
-        salt = kept["old"][:16]
-        assert kept["old"] == salt + await old._slow(PASSWORD, salt, 1)
+        new, salt = logins(SECRET), bytes(range(16))
+        kept = {"old": salt + await new._slow(PASSWORD, salt, 1), "new": await new.keep_password(PASSWORD)}
         passes: list[int] = []
         slow = new._slow
 
@@ -175,10 +172,6 @@ def test_password_is_kept_as_all_nodes_can_read_it() -> None:
             assert (await new.log_in(name.encode(), PASSWORD, "h2:1") is not None) == (name in kept)
 
     asyncio.run(story())
-
-
-def lacking(level: int, what: str) -> None:
-    raise Unavailable(f"{what} need a newer version of Sadik on node n2")
 
 
 def test_whoever_fails_waits_longer_each_time() -> None:

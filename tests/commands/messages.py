@@ -44,16 +44,9 @@ def counted(one: Cluster) -> Counter[int]:
     return found
 
 
-async def ready(one: Cluster) -> None:
-    """All nodes have heard of each other's feature level."""
-    await one.wait_until(lambda: all(one.node(name).capabilities.takes_transactions for name in one.names))
-
-
 async def served(one: Cluster) -> dict[str, NodeClient]:
     """A client of each node, once all nodes serve commands."""
-    clients = {name: one.connect(name) for name in one.names}
-    await ready(one)
-    return clients
+    return {name: one.connect(name) for name in one.names}
 
 
 def full_disk(*arguments: object) -> int:

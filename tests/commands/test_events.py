@@ -125,7 +125,7 @@ def test_rare_cases_have_the_events_of_redis(
 def test_each_command_that_writes_has_a_rule() -> None:
     rows = [one for row in COMMANDS.values() for one in (row, *row.subcommands)]
     writing = {row.name for row in rows if row.writes and not row.is_script}
-    silent = {"flushall", "flushdb", "sadik.exec", "sadik.guard", "sadik.lend", "xack"}
+    silent = {"flushall", "flushdb", "sadik.exec", "sadik.guard", "xack"}
     assert writing - RULES.keys() - COMPOSED.keys() == silent
 
 
@@ -245,20 +245,6 @@ def test_the_setting_reaches_a_node_that_was_down_and_survives_restarts() -> Non
             assert await nodes.caller("n3")("CONFIG", "GET", SETTING) == [SETTING, "gxE"]
             assert await nodes.caller("n3")("CONFIG", "SET", SETTING, "") == OK
             assert not any(nodes.node(name).store.changes.has_listeners for name in nodes.names)
-
-    run(story())
-
-
-def test_nothing_is_switched_on_beside_an_earlier_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sadik.members.gossip.LEVEL", 7)
-
-    async def story() -> None:
-        async with serving(2, "plain") as nodes:
-            call = nodes.caller("n1")
-            assert "need a newer version of Sadik on node n2" in (await call("CLIENT", "TRACKING", "ON")).text
-            await nodes.pass_s(1)
-            assert await call("CONFIG", "SET", SETTING, "Ex") == OK
-            assert not nodes.node("n1").events.classes
 
     run(story())
 

@@ -196,23 +196,6 @@ def test_a_dump_keeps_late_entries_and_entries_with_one_id():
     run(story())
 
 
-def test_groups_wait_until_all_members_know_them():
-    async def story():
-        async with serving(3, "plain") as nodes:
-            for name in nodes.names:
-                nodes.node(name).members._gossip.levels.update(dict.fromkeys(nodes.names, 7))
-            call = nodes.caller("n1")
-            await call.pipeline([["XADD", "s", 1, "f", "v"], ["XADD", "s", 2, "f", "v"], ["XDEL", "s", 1]])
-            assert "need a newer version" in (await call("XGROUP", "CREATE", "s", "g", 0)).text
-            assert [*map(len, (await stream_of(nodes)).names())] == [records.NAME_BYTES]
-            for name in nodes.names:
-                nodes.node(name).members._gossip.levels.update(dict.fromkeys(nodes.names, 8))
-            await call.pipeline([["XGROUP", "CREATE", "s", "g", 0], ["XADD", "s", 3, "f", "v"]])
-            assert [one for one, _ in (await call(*READ, *NEW))[0][1]] == ["2-0", "3-0"]
-
-    run(story())
-
-
 def test_a_stream_and_its_pending_entries_grow_beyond_the_cache():
     async def story():
         async with cluster(1, limits={"collections_bytes_max": 1 << 20}) as nodes:

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from sadik.commands import transactions
 from sadik.node.quorums.options import DEFAULT
 from tests.commands.nodes import BUCKETS, OK, Caller, Error, Nodes, serving
 from tests.node.cluster import run
@@ -140,11 +139,7 @@ def test_a_commit_that_waits_for_more_replicas_is_not_overtaken() -> None:
     play(story)
 
 
-@pytest.mark.parametrize("is_earlier_version", [False, True])
-def test_publish_in_a_transaction_answers_as_it_does_alone(monkeypatch, is_earlier_version: bool) -> None:
-    """The coordinator of an earlier version leaves the messages to the client's node."""
-    if is_earlier_version:
-        monkeypatch.setattr(transactions, "step_commands", _without_messages_of_nodes())
+def test_publish_in_a_transaction_answers_as_it_does_alone() -> None:
 
     async def story(nodes: Nodes) -> None:
         listener, key, long = await subscriber(nodes, "n1"), key_at(nodes, "n2"), "c" * 70_000
@@ -159,11 +154,6 @@ def test_publish_in_a_transaction_answers_as_it_does_alone(monkeypatch, is_earli
         assert await heard(listener) == []
 
     play(story)
-
-
-def _without_messages_of_nodes() -> Callable[[Any], list[Any]]:
-    of_step = transactions.step_commands
-    return lambda job: (of_step if job.command.name == "exec" else transactions.data_commands)(job)
 
 
 @pytest.mark.parametrize("way", ["SET", "MSET", "HTTP"])

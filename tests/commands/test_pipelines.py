@@ -8,9 +8,8 @@ import random
 import pytest
 
 from sadik.comms.messages import REPLY, Kind
-from sadik.ids import NodeId
 from tests.api.resp_node import OK, bulk, command
-from tests.commands.messages import counted, full_disk, ready
+from tests.commands.messages import counted, full_disk
 from tests.node.cluster import cluster, run
 
 
@@ -19,11 +18,10 @@ def test_a_pipeline_sends_one_message_to_each_node(nodes: int) -> None:
     async def story() -> None:
         async with cluster(nodes) as one:
             client = one.connect("n1")
-            await ready(one)
             found = counted(one)
             client.send(b"".join(command(b"SETRANGE", b"k%d" % i, b"%d" % i, b"x") for i in range(60)))
             assert await client.wait(60) == [b":%d\r\n" % (1 + i) for i in range(60)]
-            assert (found[Kind.CALLS], found[Kind.CALL]) == (nodes - 1, 0)
+            assert found[Kind.CALLS] == nodes - 1
             assert found[Kind.CALLS | REPLY] == nodes - 1
             # Each node reads once for all of its commands, and writes once.
             assert found[Kind.READS] + found[Kind.SETS] <= nodes * 2 * 4
@@ -36,11 +34,10 @@ def test_writes_and_their_expiries_share_the_messages_of_a_pipeline(write):
     async def story():
         async with cluster(3) as one:
             client = one.connect("n1")
-            await ready(one)
             found, keys = counted(one), [b"k%d" % i for i in range(30)]
             client.send(b"".join(command(write, key, b"v") + command(b"EXPIRE", key, b"90") for key in keys))
             assert (await client.wait(60))[1::2] == [b":1\r\n"] * 30
-            assert (found[Kind.CALLS], found[Kind.CALL]) == (2, 0)
+            assert found[Kind.CALLS] == 2
             assert {await client.call(b"TTL", key) for key in keys} == {b":90\r\n"}
 
     run(story())
@@ -50,7 +47,6 @@ def test_plain_commands_behind_another_command_go_back_to_a_batch():
     async def story():
         async with cluster(3) as one:
             client = one.connect("n1")
-            await ready(one)
             batches = one.node("n1").instruments.forwarded_out
             client.send(command(b"PERSIST", b"k") + b"".join(command(b"INCR", b"k%d" % i) for i in range(99)))
             assert await client.wait(100) == [b":0\r\n"] + [b":1\r\n"] * 99
@@ -66,7 +62,6 @@ def test_commands_on_one_key_keep_their_order(seed: int) -> None:
     async def story() -> None:
         rng = random.Random(seed)
         async with cluster(5) as one:
-            await ready(one)
             one.delay = lambda: rng.uniform(0.0001, 0.003)
 
             async def use(number: int) -> None:
@@ -117,7 +112,6 @@ def test_a_node_that_refuses_a_message_is_passed_over(name: bytes) -> None:
     async def story() -> None:
         async with cluster(3) as one:
             client, keys = one.connect("n1"), one.keys_of(["n2"], 8)
-            await ready(one)
             engine = one.engines["n2"]
             engine.write_batch = full_disk  # type: ignore[method-assign]
             client.send(b"".join(extension(name, key, length) for key in keys for length in (0, 1)))
@@ -132,7 +126,6 @@ def test_a_lost_message_may_have_been_applied(name: bytes) -> None:
     async def story() -> None:
         async with cluster(3) as one:
             client, (near,), far = one.connect("n1"), one.keys_of(["n1"]), one.keys_of(["n2"], 3)
-            await ready(one)
             one.delay = lambda: 0.05
             client.send(b"".join(extension(name, key, 0) for key in (near, *far)))
             await one.pass_s(0.06)
@@ -141,23 +134,5 @@ def test_a_lost_message_may_have_been_applied(name: bytes) -> None:
             replies = await client.wait(4)
             assert replies[0] == b":1\r\n"
             assert all(b"may have been applied" in reply for reply in replies[1:]), replies
-
-    run(story())
-
-
-def test_nodes_of_earlier_versions_get_one_command_a_message() -> None:
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            await ready(one)
-            one.node("n1").members._gossip.levels[NodeId("n2")] = 2
-            one.node("n1").capabilities.takes_calls = one.node("n1").capabilities.takes_transactions = False
-            one.node("n1").batches.on_level(False)
-            found = counted(one)
-            client.send(b"".join(command(b"SETNX", b"k%d" % i, b"v") for i in range(30)))
-            assert await client.wait(30) == [b":1\r\n"] * 30
-            assert found[Kind.CALLS] == 0
-            assert found[Kind.CALL] > 10
-            assert await client.call(b"SET", b"k", b"v") == OK
 
     run(story())

@@ -47,19 +47,13 @@ def test_pushes_to_several_lists_are_one_commit():
     run(story())
 
 
-def test_each_command_sees_the_loans_and_removals_before_it():
+def test_each_command_sees_the_removals_before_it():
     async def story():
         async with cluster(1) as one:
             client = one.connect("n1")
             await filled(client, b"l", b"a", b"b", b"c", b"d")
-            position, _ = decode(await client.call(b"SADIK.LEND", b"l", b"LEFT", b"1"))
-            client.send(
-                pipeline("sadik.pop l left 1", "sadik.lend l left 1")
-                + command(b"SADIK.TAKE", b"l", position) * 2
-                + pipeline("rpush l e", "sadik.pop l left 5")
-            )
-            popped, (_, lent), *rest = map(decode, (await client.wait(9))[3:])
-            assert (popped, lent, rest) == ([b"b"], b"c", [1, 0, 2, [b"d", b"e", None]])
+            client.send(pipeline("sadik.pop l left 3", "rpush l e", "sadik.pop l left 5"))
+            assert [*map(decode, (await client.wait(5))[2:])] == [[b"a", b"b", b"c"], 2, [b"d", b"e", None]]
 
     run(story())
 

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple
 
 import pytest
 
+from sadik.commands.replies import encode
+from sadik.commands.values import unpack
 from sadik.comms.messages import Kind
+from sadik.env.awaiting import result_of
 from sadik.errors import Unavailable
+from sadik.features.transactions.calls import CallsOfClient
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import NIL, OK, Client, array, bulk, command
 from tests.commands.messages import (
     Forwarded,
     counted,
     fill_disk_after_one_commit,
-    ready,
     served,
 )
 from tests.node.cluster import Cluster, cluster, run
@@ -135,7 +139,12 @@ def test_forwarded_command_goes_further_only_as_an_update_to_its_coordinator() -
 
     async def story(scene: Scene) -> None:
         one, client, forwarded, _, far, third = scene
-        run_command = one.call_service("n1").run_command
+
+        async def run_command(bucket: bytes, protocol: int, words: list[bytes]) -> bytes:
+            clients = [CallsOfClient(bucket, protocol, [words])]
+            (reply,) = unpack(await result_of(partial(one.call_service("n1").run_calls, clients, None)))
+            return encode(reply, protocol)
+
         assert await run_command(b"3", 2, [b"append", far, b"value"]) == b":5\r\n"
         assert await run_command(b"3", 3, [b"GETDEL", third]) == b"_\r\n"
         assert await run_command(b"3", 2, [b"MSET", far, b"1", third, b"2"]) == OK
@@ -303,12 +312,11 @@ def test_a_write_and_its_expiry_are_one_message_and_one_commit(first, nodes):
     async def story():
         async with cluster(nodes) as one:
             client, (key,) = one.connect("n1"), one.keys_of(["n2"])
-            await ready(one)
             found = counted(one)
             words = [key if word == "K" else word.encode() for word in first.split()]
             reply = await executed(client, words, [b"EXPIRE", key, b"100"], [b"TTL", key])
             assert reply.endswith(b":1\r\n:100\r\n")
-            assert (found[Kind.CALLS], found[Kind.CALL], found[Kind.SETS]) == (1, 0, 2)
+            assert (found[Kind.CALLS], found[Kind.SETS]) == (1, 2)
 
     run(story())
 
@@ -336,7 +344,6 @@ def test_replies_that_are_too_long_for_one_message_all_come():
     async def story():
         async with cluster(3) as one:
             client, (key,) = one.connect("n1"), one.keys_of(["n2"])
-            await ready(one)
             value = b"v" * 600_000
             assert await client.call(b"SET", key, value) == OK
             commands = [[b"APPEND", key, b"1"], *[[b"GET", key]] * 4, [b"APPEND", key, b"2"]]

@@ -467,10 +467,10 @@ def with_update(twin, kinds):
     return batch, twin.Tally(batch, [batch.count])
 
 
-def table_of_three(twin, me, updater=0, **more):
+def table_of_three(twin, me, updater=0):
     nodes = struct.pack("=3H", 0, 1, 2)
     coordinator, first = struct.pack("=H", me), struct.pack("=H", updater)
-    return twin.Table(3, me, 3, 0, nodes, nodes, coordinator, updaters=first, **more)
+    return twin.Table(3, me, 3, 0, nodes, nodes, coordinator, updaters=first)
 
 
 @TWINS
@@ -479,7 +479,7 @@ def test_all_operations_on_a_key_wait_with_its_update(twin):
     for me, source, place in (
         (0, twin.CLIENT, columns.ASKING),
         (1, twin.CLIENT, columns.OTHER),
-        (1, twin.PEER, columns.ASKING),
+        (0, twin.PEER, columns.ASKING),
     ):
         batch, tally = with_update(twin, kinds)
         assert tally.route(0, 4, table_of_three(twin, me), 2, 2, 0, 0, source, False) == 0
@@ -510,7 +510,7 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
     for me, source, place in (
         (0, twin.CLIENT, columns.HERE),
         (1, twin.CLIENT, columns.OTHER),
-        (1, twin.PEER, columns.HERE),
+        (0, twin.PEER, columns.HERE),
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
         found = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
@@ -520,17 +520,14 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
 
 @TWINS
 def test_an_update_is_held_back_without_a_coordinator_and_at_the_wrong_one(twin):
-    for updater, source, is_checked, is_held in (
-        (NOBODY, twin.CLIENT, False, True),
-        (NOBODY, twin.PEER, False, True),
-        (0, twin.PEER, True, True),
-        (1, twin.PEER, True, False),
-        (0, twin.PEER, False, False),
+    for updater, source, is_held in (
+        (NOBODY, twin.CLIENT, True),
+        (NOBODY, twin.PEER, True),
+        (0, twin.PEER, True),
+        (1, twin.PEER, False),
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
-        tally.route(
-            0, 3, table_of_three(twin, 1, updater, checks_updaters=is_checked), 2, 2, 0, 0, source, False
-        )
+        tally.route(0, 3, table_of_three(twin, 1, updater), 2, 2, 0, 0, source, False)
         assert list(batch.places) == [columns.END if is_held else columns.HERE] * 2 + [columns.HERE]
         assert [status == columns.AGAIN for status in batch.status] == [is_held, is_held, False]
 
@@ -556,11 +553,10 @@ def test_a_fallback_counts_for_an_update_only_while_most_primaries_are_down(twin
 
 @TWINS
 def test_an_update_that_no_primary_can_take_runs_by_itself(twin):
-    """The first primary is of an earlier version, or the write cannot get its quorum."""
-    for table, w in ((table_of_three(twin, 1, forwards_updates=False), 2), (table_of_three(twin, 0), 4)):
-        batch, tally = with_update(twin, [columns.APPEND])
-        tally.route(0, 2, table, 2, w, 0, 0, twin.CLIENT, False)
-        assert (batch.places[0], batch.status[0]) == (columns.END, columns.AGAIN)
+    """The write cannot get its quorum."""
+    batch, tally = with_update(twin, [columns.APPEND])
+    tally.route(0, 2, table_of_three(twin, 0), 2, 4, 0, 0, twin.CLIENT, False)
+    assert (batch.places[0], batch.status[0]) == (columns.END, columns.AGAIN)
 
 
 @TWINS

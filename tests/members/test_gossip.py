@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from sadik.comms.messages import LEVEL
+from sadik.comms.messages import decoded
 from sadik.errors import ProtocolError
 from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId
@@ -17,6 +17,7 @@ from sadik.members.gossip import Gossip, GossipMessage
 from sadik.members.layout import Layout
 from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
+from sadik.members.levels import LEVEL
 from sadik.members.membership import QUIET_MAX
 from sadik.members.move_reports import MoveReport, MoveReports
 from sadik.members.records import MEMBERS_MAX
@@ -37,10 +38,10 @@ def meet(asker: Gossip, answerer: Gossip, here: NodeId = HERE, there: NodeId = T
     quiet = 0
     while True:
         question = asker.message(there)
-        answerer.learn(here, question)
+        answerer.learn(here, decoded(question, GossipMessage))
         answer = answerer.message(here)
         sizes += [len(question), len(answer)]
-        learned = asker.learn(there, answer)
+        learned = asker.learn(there, decoded(answer, GossipMessage))
         quiet = 0 if learned.is_news else quiet + 1
         if learned.agrees or quiet == QUIET_MAX:
             return sizes
@@ -169,10 +170,10 @@ def test_lost_messages_delay_agreement_and_do_not_prevent_it(seed: int) -> None:
         asker = dice.randrange(2)
         question = sides[asker].message(names[1 - asker])
         if dice.random() < 0.5:
-            sides[1 - asker].learn(names[asker], question)
+            sides[1 - asker].learn(names[asker], decoded(question, GossipMessage))
             answer = sides[1 - asker].message(names[asker])
             if dice.random() < 0.5:
-                sides[asker].learn(names[1 - asker], answer)
+                sides[asker].learn(names[1 - asker], decoded(answer, GossipMessage))
     meet(*sides)
     assert tables[0].words == tables[1].words == {f"word-{step}" for step in range(60)}
 
@@ -195,7 +196,7 @@ def test_one_thing_that_cannot_be_merged_does_not_stop_the_others() -> None:
         there = Gossip([SharedWords("odd"), target := SharedWords("good")])
         message = msgspec.msgpack.decode(here.message(THERE))
         message[1] = {"odd": odd.export(), "good": good.export()}
-        learned = there.learn(HERE, msgspec.msgpack.encode(message))
+        learned = there.learn(HERE, decoded(msgspec.msgpack.encode(message), GossipMessage))
         assert learned.changed == ("good",)
         assert [text.split(":")[0] for text in learned.rejected] == ["odd"]
         assert target.words == {"g"}
@@ -206,7 +207,7 @@ def test_one_thing_that_cannot_be_merged_does_not_stop_the_others() -> None:
 def test_what_is_no_gossip_changes_nothing() -> None:
     """Bytes of a peer are checked before they mean anything."""
     with pytest.raises(ProtocolError):
-        Gossip([SharedWords("words")]).learn(THERE, b"\x93garbage")
+        Gossip([SharedWords("words")]).learn(THERE, decoded(b"\x93garbage", GossipMessage))
 
 
 def test_the_bytes_of_messages_never_change() -> None:
@@ -233,14 +234,15 @@ def test_the_bytes_of_messages_never_change() -> None:
     assert table.digest() == fingerprint
     name = b"\x81\xa7members"
     gossip = Gossip([table])
-    level, health = bytes([LEVEL]), b"\x07\xc3"
+    level, health = bytes([LEVEL]), b"\x07\xc2"
     told = b"\x98\x80\x80" + name + b"\xc4\x10" + fingerprint + b"\x80" + level + health + b"\xc0"
-    assert gossip.message(THERE, 7, True) == told
+    assert gossip.message(THERE, 7) == told
 
-    # To a node whose slots are all others; it is of the first feature level, which sent none.
-    gossip.learn(THERE, msgspec.msgpack.encode([{}, {}, {"members": b""}, {"members": b""}]))
+    # To a node whose slots are all others.
+    gossip.learn(
+        THERE, decoded(msgspec.msgpack.encode([{}, {}, {"members": b""}, {"members": b""}]), GossipMessage)
+    )
     found = msgspec.msgpack.decode(gossip.message(THERE), type=GossipMessage)
-    assert gossip.levels == {THERE: 0}
     assert found.exports == {"members": export}
     slot = BLAKE3.digest(b"n")[0]
     assert found.slots["members"] == bytes(8 * slot) + fingerprint[:8] + bytes(8 * (SLOTS - slot - 1))

@@ -1,4 +1,4 @@
-"""Whose clock is off, and who says that others should coordinate."""
+"""Whose clock is off."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def health_of(offsets_ms: dict[NodeId, int], round_trip_ms: int = 2) -> tuple[Me
         clock.pass_ms(round_trip_ms // 2)
         told_ms = clock.wall_ms() + offset_ms
         clock.pass_ms(round_trip_ms - round_trip_ms // 2)
-        health.note(node, told_ms, False, asked_ns)
+        health.note(node, told_ms, asked_ns)
     return health, clock
 
 
@@ -57,19 +57,12 @@ def test_a_jump_of_the_own_clock_shows_at_once_and_a_slow_answer_never_looks_lik
 def test_what_nobody_knows_the_age_of_tells_nothing_of_a_clock() -> None:
     """A question may have waited for long; nodes of earlier versions do not say what their clocks read."""
     health, clock = health_of({})
-    health.note(N2, clock.wall_ms() - 9000, False)
-    health.note(N3, 0, False, clock.monotonic_ns())
+    health.note(N2, clock.wall_ms() - 9000)
+    health.note(N3, 0, clock.monotonic_ns())
     assert health.ahead_ms() == 0
 
 
-def test_a_node_is_unfit_until_it_says_otherwise_or_its_link_ends() -> None:
+def test_a_clock_is_forgotten_with_its_link() -> None:
     health, _ = health_of({N4: -9000})
-    health.note(N2, 0, True)
-    health.note(N3, 0, True)
-    health.note(N2, 0, True)
-    assert health.degraded == {N2, N3}
-    health.note(N2, 0, False)
-    health.forget(N3)
-    assert not health.degraded
     health.forget(N4)
     assert health.ahead_ms() == 0

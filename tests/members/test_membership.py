@@ -7,13 +7,14 @@ from collections.abc import Callable
 
 import pytest
 
-from sadik.comms.messages import LEVEL, Kind, encode
+from sadik.comms.messages import Kind, encode
 from sadik.comms.transport import Identity
 from sadik.errors import InvalidRequest, QuorumMissed, Unavailable, WrongFormat
 from sadik.ids import NodeId
 from sadik.members import gossip, ordering
 from sadik.members.bootstrap import JoinRequest, decode_answer, encode_alive, open_layout
 from sadik.members.layout_change import LayoutChange
+from sadik.members.levels import LEVEL
 from sadik.members.membership import ALIVE_INTERVAL_MS, SEED_ROUNDS, SPREAD_PEERS, TASKS_MAX, Membership
 from sadik.members.persistence import ALIVE
 from sadik.members.staging import LayoutState
@@ -458,7 +459,7 @@ def test_a_wiped_node_comes_back_as_a_new_life() -> None:
         await runners[2].end.crash()
         await runners[2].members.stop()
         answer = decode_answer(
-            runners[0].members._on_join(NodeId("cedar"), encode(JoinRequest(NodeId("cedar"))))
+            runners[0].members._on_join(NodeId("cedar"), encode(JoinRequest(NodeId("cedar"), LEVEL)))
         )
         empty = Disk()
         empty.update(answer.stored())

@@ -25,6 +25,7 @@ from tests.features.consistent import (
     test_rare_states,
 )
 from tests.kernels import test_quorum_sites
+from tests.members import test_levels
 from tests.mutants.mutant import Mutant
 from tests.node import (
     test_contexts_and_times,
@@ -59,6 +60,7 @@ _CLAIMS = _STORIES | {
     name: value
     for module in (
         test_every_kind,
+        test_levels,
         test_one_cluster,
         test_one_cluster_moves,
         test_copying,
@@ -83,7 +85,7 @@ def _holds(claim: Callable[..., None]) -> bool:
     try:
         for arguments in _cases(claim):
             _call(claim, arguments)
-    except (Exception, BaseExceptionGroup):  # noqa: BLE001  A bug may show as any.
+    except (Exception, BaseExceptionGroup, pytest.fail.Exception):  # noqa: BLE001  A bug may show as any.
         return False
     return True
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from sadik.members.levels import MemberLevels
 from sadik.members.own_record import OwnRecord
 from sadik.members.records import NodeRecordTable
 from sadik.members.state import Member
@@ -32,6 +33,25 @@ def older_records_are_believed() -> Iterator[None]:
         return changed
 
     with replaced(OwnRecord, "__init__", know_oneself), replaced(NodeRecordTable, "_join", take):
+        yield
+
+
+@mutant("upgrades", claims=("test_a_restarted_node_knows_the_level_of_a_dead_member",))
+def feature_levels_are_not_stored() -> Iterator[None]:
+    """A node that restarts during an outage forgets the dead member's version, and refuses new features."""
+    with replaced(MemberLevels, "save", lambda self: None):
+        yield
+
+
+@mutant("upgrades", claims=("test_a_dead_member_that_was_downgraded_does_not_count_as_new",))
+def a_stored_level_outlives_a_downgrade() -> Iterator[None]:
+    """A node trusts the level of a member's earlier run, and uses a feature that the member now lacks."""
+    of = MemberLevels.of
+
+    def of_any_run(self: MemberLevels, node: Any, actor: int) -> int | None:
+        return of(self, node, self._reports[node].actor if node in self._reports else actor)
+
+    with replaced(MemberLevels, "of", of_any_run):
         yield
 
 

@@ -37,7 +37,7 @@ def positions_have_no_time() -> Iterator[None]:
 @mutant("E7", caught_by=("E7",), profiles=("queues",))
 def any_replica_pops() -> Iterator[None]:
     """Each node that holds a list pops from it by itself. So clients of two nodes get the same job."""
-    with changed_rows("lpop rpop sadik.pop sadik.lend", need=REPLICA):
+    with changed_rows("lpop rpop sadik.pop", need=REPLICA):
         yield
 
 

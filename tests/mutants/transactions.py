@@ -6,12 +6,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from sadik.api import full_node
-from sadik.commands.call import Call
-from sadik.commands.command import Handler
-from sadik.features.collections.loans import Loans
 from sadik.features.transactions.quorum import QuorumReplication
 from sadik.features.transactions.transaction import Transaction
-from tests.mutants.mutant import mutant, overridden, replaced, wrapped_handlers
+from tests.mutants.mutant import mutant, overridden
 
 _BEHIND = "test_an_update_through_a_node_that_is_behind_is_made_of_the_newest_value"
 
@@ -75,19 +72,6 @@ def a_transaction_is_not_validated() -> Iterator[None]:
         ask(self, transaction, options, deadline_ns, answered, is_update)
 
     with overridden(full_node, "QuorumReplication", ask=trusting):
-        yield
-
-
-@mutant("E7", claims=("test_no_command_meets_a_lent_element",))
-def only_pops_pass_over_a_lent_job() -> Iterator[None]:
-    """A job is on its way to a waiting client. Other commands on its list still show it, count it and
-    change it."""
-
-    def unhidden(handler: Handler, call: Call) -> Any:
-        with replaced(Loans, "of", lambda self, digest: ()):
-            return handler(call)
-
-    with wrapped_handlers("lindex linsert llen lrange lrem lset ltrim", unhidden):
         yield
 
 

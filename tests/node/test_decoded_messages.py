@@ -22,7 +22,7 @@ from sadik.errors import (
 from sadik.features.collections.comparison import DeltaRequest
 from sadik.features.collections.reading import CollectionRequest
 from sadik.features.keyspace.messages import ScanReply, TruncateRequest
-from sadik.features.transactions.calls import CallRequest
+from sadik.features.transactions.calls import CallsOfClient
 from sadik.ids import NodeId
 from sadik.node.coordinator.refusals import decode_failures, encode_failures
 from sadik.node.coordinator.relays import RelayedSets
@@ -65,9 +65,9 @@ def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
 @pytest.mark.parametrize(
     ("kind", "fields"),
     [
-        (CallRequest, [b"", 2, [b"GET", b"a"], 1]),
-        (CallRequest, [b"b", 4, [b"GET", b"a"], 1]),
-        (CallRequest, [b"b", 2, [b"GET", b"a"], 1, 0, {"w": -1}]),
+        (CallsOfClient, [b"", 2, [[b"GET", b"a"]]]),
+        (CallsOfClient, [b"b", 4, [[b"GET", b"a"]]]),
+        (CallsOfClient, [b"b", 2, [[b"GET", b"a"]], {"w": -1}]),
         (TruncateRequest, [b"b", -1]),
         (RelayedSets, ["n1", -1, b""]),
         (CollectionRequest, [b"b", b"k", 6, 0, 0]),

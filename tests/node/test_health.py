@@ -41,7 +41,8 @@ def health_of() -> tuple[NodeHealth, HandClock, Store, list[bool]]:
         horizon=0,
         clock_offset_max_ms=500,
     )
-    health = NodeHealth(ME, store, 500, MemberHealth(clock), told.append)
+    health = NodeHealth(ME, store, 500, MemberHealth(clock))
+    health.on_change.subscribe(lambda: told.append(health.trouble is not None))
     return health, clock, store, told
 
 
@@ -65,11 +66,11 @@ def test_a_node_whose_disk_refuses_is_unfit_until_a_write_would_succeed() -> Non
 
 def test_a_node_whose_clock_is_off_names_itself() -> None:
     health, clock, _, _ = health_of()
-    health.member_health.note(OTHER, clock.wall_ms(), False, clock.monotonic_ns())
-    health.member_health.note(NodeId("n3"), clock.wall_ms(), False, clock.monotonic_ns())
+    health.member_health.note(OTHER, clock.wall_ms(), clock.monotonic_ns())
+    health.member_health.note(NodeId("n3"), clock.wall_ms(), clock.monotonic_ns())
     for offset_ms, text in ((-2000, "2000 ms ahead of"), (3_600_000, "3600000 ms behind"), (500, "")):
         for node in (OTHER, NodeId("n3")):
-            health.member_health.note(node, clock.wall_ms() + offset_ms, False, clock.monotonic_ns())
+            health.member_health.note(node, clock.wall_ms() + offset_ms, clock.monotonic_ns())
         health.look()
         if text:
             assert isinstance(health.trouble, ClockError)

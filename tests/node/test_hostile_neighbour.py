@@ -22,6 +22,7 @@ from sadik.features.access.quotas import Quotas, UsageMessage
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from sadik.members.bootstrap import JoinRequest
+from sadik.members.levels import LEVEL
 from sadik.metrics.registry import Registry
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
@@ -85,7 +86,7 @@ class Talk:
         for name, life in one.lives.items():
             assert life.server is not None
             life.server.pubsub.connect(life.node.peers)
-            life.server.monitors.connect(life.node.peers, life.node.members.check_level)
+            life.server.monitors.connect(life.node.peers)
             life.server.sentinel.connect(life.node.identity.cluster_id, life.node.peers)
             life.server.sentinel.open(6000 + int(name[1:]))
             Quotas(life.node, life.node.users, Registry())
@@ -116,7 +117,9 @@ class Talk:
                 await self._overviews[name].document()
             case 5:
                 other = NodeId("n2" if name == "n1" else "n1")
-                await node.peers.call(other, Kind.JOIN, encode(JoinRequest(NodeId(name))), timeout_ms=500)
+                await node.peers.call(
+                    other, Kind.JOIN, encode(JoinRequest(NodeId(name), LEVEL)), timeout_ms=500
+                )
             case 6:
                 change = {"action": rng.choice(("join", "leave")), "node": "n5"}
                 document = await administration.stage(change)

@@ -9,11 +9,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from sadik.comms.messages import Kind, encode
 from sadik.config import NodeConfig
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import InvalidRequest
 from sadik.hashing import Ring
-from sadik.members.bootstrap import JoinRequest
 from sadik.members.placements import Placement
 from tests.node.cluster import cluster, run
 
@@ -86,32 +84,3 @@ def test_a_wrong_change_is_not_staged(change, text):
             assert one.node("n1").members.state.staged == ()
 
     run(story())
-
-
-def test_a_change_waits_for_older_members(monkeypatch):
-    monkeypatch.setattr("sadik.members.gossip.LEVEL", 5)
-
-    async def story():
-        async with cluster(3) as one:
-            with pytest.raises(
-                Unavailable, match="placement tokens need a newer version of Sadik on node n2, n3"
-            ):
-                await one.node("n1").administration.stage(TOKENS)
-
-    run(story())
-
-
-def test_an_older_node_is_not_let_in(monkeypatch, caplog):
-    refusal = "needs a newer version of Sadik, because it cannot read a layout with the placement tokens"
-
-    async def story():
-        async with cluster(2) as one:
-            await commit(one, TOKENS)
-            with pytest.raises(InvalidRequest, match=refusal):
-                await one.node("n2").peers.call("n1", Kind.JOIN, encode(JoinRequest("n2")), timeout_ms=1000)
-            monkeypatch.setattr("sadik.members.gossip.LEVEL", 5)
-            with caplog.at_level(logging.WARNING, "sadik.members"):
-                await one.wait_until(lambda: not one.is_linked())
-
-    run(story())
-    assert refusal in caplog.text

@@ -83,7 +83,6 @@ def test_control_payloads_have_the_fields_of_the_document(kind: Kind) -> None:
 
 def test_payloads_without_a_struct_on_one_side() -> None:
     assert f"| CALLS | {fields(calls.CallsRequest)} | an array of values |" in CONTROL
-    assert f"| CALL | {fields(calls.CallRequest)} | the encoded RESP reply itself |" in CONTROL
     assert f"| MOVES | {fields(overview.MovesRequest)} | a map of figures |" in CONTROL
     assert f"| PUBLISH | {fields(PublishedMessage)} | |" in CONTROL
     assert f"| USE | {fields(UsageMessage)} | |" in CONTROL

@@ -131,23 +131,6 @@ def test_a_del_finds_a_key_that_its_coordinator_has_missed() -> None:
     run(story())
 
 
-def test_no_command_meets_a_lent_element() -> None:
-    """The element is on its way to a client that has waited for it."""
-
-    async def story() -> None:
-        async with cluster(3) as one:
-            client = one.connect("n1")
-            assert await client.call(b"RPUSH", KEY, b"x", b"y") == b":2\r\n"
-            assert (await client.call(b"SADIK.LEND", KEY, b"LEFT", b"1")).endswith(bulk(b"x"))
-            for other in map(one.connect, one.names):
-                assert await other.call(b"LLEN", KEY) == b":1\r\n"
-                assert await other.call(b"LREM", KEY, b"0", b"x") == b":0\r\n"
-                assert await other.call(b"LSET", KEY, b"0", b"new") == OK
-                assert await other.call(b"LRANGE", KEY, b"0", b"-1") == b"*1\r\n" + bulk(b"new")
-
-    run(story())
-
-
 def test_a_write_replaces_nothing_that_was_in_a_lost_record() -> None:
     """A set from another node has taken the place of what rotted here. It knows less: one more write by the
     same actor would claim to have seen all that this one wrote.

@@ -172,7 +172,7 @@ def at_distance(round_trip_ms: float, story: Callable[[Sites], Awaitable[T]], **
 
     async def whole() -> T:
         await cluster.form()
-        # Gossip brings the feature levels, and a tick applies them.
+        # The nodes gossip, and measure their links.
         await asyncio.sleep(3 + 4 * sites.round_trip_s)
         try:
             return await loop.spawn(Process("clients", "127.9.0.1"), story(sites))

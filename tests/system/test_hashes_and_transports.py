@@ -11,8 +11,7 @@ import pytest
 from sadik.client import SyncClient
 from tests.example_parts import example_parts
 from tests.system import processes
-from tests.system.cluster_harness import Cluster, wait_until
-from tests.system.versions import WITH_EXACT_BUCKETS, built
+from tests.system.cluster_harness import Cluster
 
 pytestmark = pytest.mark.deep
 
@@ -73,24 +72,3 @@ def test_node_of_several_processes_joins_and_takes_the_hash(sockets, tmp_path):
         finally:
             if other.running:
                 processes.kill_whole(other)
-
-
-@pytest.mark.timeout(600)
-def test_released_version_is_refused_by_name(sockets, tmp_path):
-    released = built(WITH_EXACT_BUCKETS)
-    with Cluster(tmp_path / "hash", 2) as cluster:
-        founder, old = cluster.nodes
-        founder.options, old.tree = ["--hash", "sha256"], released
-        founder.start()
-        with pytest.raises(RuntimeError, match="the cluster of the seeds has hash 'sha256-128@"):
-            old.start()
-    with Cluster(tmp_path / "transport", 2) as cluster:
-        old, new = cluster.nodes
-        old.tree, new.options = released, ["--peer", f"unix://{sockets}/n2"]
-        old.start()
-        assert new.start(wait=False).process.wait(60) == 4
-        assert "addresses of the transport unix need a newer version of Sadik on node n1" in new.log_tail()
-        new.options = []
-        new.start()
-        wait_until(lambda: old.members().get("n2") == "alive", 30, "the node is a member on TCP")
-        assert "not understood" not in old.log.read_text()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,11 +14,19 @@ import sadik
 from sadik.api.overview.troubles import MIXED_VERSIONS_MS, TroubleLimits, troubles
 from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
-from tests.system.versions import WITH_EXACT_BUCKETS, WITH_GENERATIONS, WITH_GROUPS, built, replace_version
+from tests.system.versions import (
+    UPGRADED_TOGETHER,
+    WITH_GENERATIONS,
+    WITH_GROUPS,
+    WITH_HOMES,
+    built,
+    replace_version,
+)
 
 pytestmark = pytest.mark.deep
 
 LIMITER = "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return n"
+ADVICE = "stop all nodes and upgrade them together, or do a rolling upgrade to 0.5.0 first"
 KEYS = 6
 """So many keys of each type give each node some to coordinate."""
 
@@ -94,35 +104,79 @@ def use_new_commands_on_old_data(node: ClusterNode, done: int) -> None:
             assert events.get_message(timeout=20)["data"] == b"{0}set"
 
 
+def run_cli(node: ClusterNode, *words: object) -> None:
+    """Run the ``sadik`` command of a node's own version."""
+    program = [sys.executable, "-c", "from sadik.cli.main import main; raise SystemExit(main())"]
+    command = [*program, "--node", f"{node.host}:{node.http_port}", *map(str, words)]
+    subprocess.run(command, cwd=node.tree, check=True)
+
+
+def wait_for_refusal(*nodes: ClusterNode) -> None:
+    def has_warned(node: ClusterNode) -> bool:
+        # An old node that joins logs the answer of its seed as info.
+        level = "" if node.tree else " warning "
+        return any(level in line and ADVICE in line for line in node.log.read_text().splitlines())
+
+    wait_until(lambda: all(map(has_warned, nodes)), 60, "each side logs the ways forward")
+
+
 @pytest.mark.timeout(1200)
-def test_nodes_of_f6163924_are_upgraded_one_after_another(tmp_path: Path) -> None:
-    tree = built(WITH_EXACT_BUCKETS)
-    cluster = Cluster(tmp_path / "cluster", 3)
-    for node in cluster.nodes:
-        node.tree = tree
+@pytest.mark.parametrize("commit", UPGRADED_TOGETHER)
+def test_nodes_before_0_4_are_upgraded_together(commit: str, tmp_path: Path) -> None:
+    """Data, pending hints, a context and a backup survive. A node that was left out is refused."""
+    cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
+    first, second, last = cluster.nodes
+    first.tree = second.tree = last.tree = built(commit)
+    hinted, address = [b"hinted%d" % number for number in range(20)], [f"{first.host}:{first.resp_port}"]
     with cluster:
         cluster.start()
-        cluster.join(cluster.nodes[1:])
-        assert cluster[0].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
-        done = use_all_nodes(cluster, [0, 1], 0)
-        tokens = {"action": "placement", "placement": "tokens"}
-        for node in cluster.nodes:
-            replace_version(cluster, node, None)
-            # Spring Session sends this at its start, and stops after an error.
-            assert node.command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Egx") == b"+OK"
-            done = use_all_nodes(cluster, [0, 1], done)
-            if node is not cluster.nodes[-1]:
-                with pytest.raises(HttpProblem, match=r"a resolver need a newer version of Sadik on .*n3"):
-                    node.document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})
-                with pytest.raises(HttpProblem, match=r"tokens need a newer version of Sadik on .*n3"):
-                    node.document("POST", "/v1/layout/stage", tokens)
-        use_new_commands_on_old_data(cluster[0], done)
-        assert cluster[0].document("PATCH", "/v1/buckets/2", {"resolver": "oldest"})["resolver"] == "oldest"
-        cluster[0].document("POST", "/v1/layout/stage", tokens)
-        late = cluster.add()
-        late.tree = tree
-        late.start(wait=False)
-        wait_until(lambda: "a layout with the placement tokens" in late.log_tail(), 60, "n4 is refused")
+        cluster.join([second, last])
+        assert first.document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
+        done = saved = use_all_nodes(cluster, [0, 1], 0)
+        if commit == WITH_GROUPS:
+            assert first.document("PATCH", "/v1/buckets/0", {"together": True})["together"]
+        with SyncClient(address) as client:
+            client.put("cart", b"milk")
+            context = client.get("cart").context
+        run_cli(first, "backup", tmp_path / "backup")
+        last.kill()
+        assert {*first.pipeline([(b"SET", key, key) for key in hinted])} == {b"+OK"}
+        wait_until(lambda: cluster.hints() >= len(hinted), 30, "the hints are stored")
+        assert (first.stop(), second.stop()) == (0, 0)
+
+        first.tree = second.tree = None
+        cluster.start()
+        wait_for_refusal(first, second, last)
+        assert not last.ready()
+        assert cluster.hints() >= len(hinted)
+        assert last.stop() == 0
+        last.tree = None
+        last.start()
+        cluster.wait_ready()
+        wait_until(lambda: not cluster.hints(), 60, "the hints are delivered")
+        assert cluster.difference(hinted) == ""
+        with SyncClient(address) as client:
+            client.put("cart", b"eggs", context=context)
+            assert [*client.get("cart").values] == [b"eggs"]
+        assert first.command(b"CONFIG", b"SET", b"notify-keyspace-events", b"Egx") == b"+OK"
+        done = use_all_nodes(cluster, [0, 1], done)
+        use_new_commands_on_old_data(first, done)
+        assert first.document("PATCH", "/v1/buckets/0", {"consistent": True})["consistent"]
+        assert last.pipeline([(b"GET", key) for key in hinted]) == hinted
+    with Cluster.form(tmp_path / "restored", 1, options=["--partitions", "16"]) as restored:
+        run_cli(restored[0], "restore", tmp_path / "backup")
+        use_all_nodes(restored, [0, 1], saved)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("old", [0, 1], ids=["old seed", "old newcomer"])
+def test_no_cluster_is_formed_with_a_node_before_0_4(old: int, tmp_path: Path) -> None:
+    with Cluster(tmp_path / "cluster", 2, options=["--partitions", "16"]) as cluster:
+        cluster[old].tree = built(WITH_GROUPS)
+        cluster[0].start()
+        cluster[1].start(wait=False)
+        wait_for_refusal(cluster[1 - old], cluster[1])
+        assert [*cluster[0].members()] == ["n1"]
 
 
 def work_off_a_job(cluster: Cluster, done: int) -> int:
@@ -159,9 +213,9 @@ def versions_told_later(node: ClusterNode) -> list[str]:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("commit", "version"), [(WITH_GROUPS, "0.3.0"), (WITH_GENERATIONS, "0.4.0")])
+@pytest.mark.parametrize(("commit", "version"), [(WITH_HOMES, "0.5.0"), (WITH_GENERATIONS, "0.4.0")])
 def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version: str, tmp_path: Path) -> None:
-    """The doctor sees that the upgrade is half done."""
+    """The doctor sees that the upgrade is half done. Afterwards one node is downgraded again."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
     for node in cluster.nodes:
         node.tree = built(commit)
@@ -175,6 +229,11 @@ def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version:
             done, jobs = use_all_nodes(cluster, [0, 1], done), work_off_a_job(cluster, jobs)
             mixed = [f"Nodes run different versions: {version} and {sadik.__version__}"]
             assert versions_told_later(node) == ([] if node is cluster.nodes[-1] else mixed)
+        replace_version(cluster, cluster[2], built(commit))
+        use_all_nodes(cluster, [0], done)
+        if commit == WITH_GENERATIONS:
+            with pytest.raises(HttpProblem, match="a home need a newer version of Sadik on node n3"):
+                cluster[0].document("PATCH", "/v1/buckets/2", {"home": "default"})
 
 
 @pytest.mark.timeout(600)
@@ -184,24 +243,3 @@ def test_a_node_with_the_reference_kernels_works_beside_compiled_nodes(tmp_path:
         cluster.start()
         cluster.join(cluster.nodes[1:])
         assert use_all_nodes(cluster, [0], 0) == 3
-
-
-@pytest.mark.timeout(1200)
-def test_buckets_are_converted_before_during_and_after_an_upgrade_from_9273f46f(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path / "cluster", 3)
-    for node in cluster.nodes:
-        node.tree = built(WITH_GROUPS)
-    with cluster:
-        cluster.start()
-        cluster.join(cluster.nodes[1:])
-        done = use_all_nodes(cluster, [0], 0)
-        replace_version(cluster, cluster[2], None)
-        assert cluster[2].document("PATCH", "/v1/buckets/1", {"consistent": True})["consistent"]
-        with pytest.raises(HttpProblem, match="conversions of buckets with keys"):
-            cluster[2].document("PATCH", "/v1/buckets/0", {"together": True})
-        assert cluster[0].document("PATCH", "/v1/buckets/0", {"together": True})["together"]
-        done = use_all_nodes(cluster, [0], done)
-        for node in cluster.nodes[:2]:
-            replace_version(cluster, node, None)
-        assert cluster[0].document("PATCH", "/v1/buckets/0", {"consistent": True})["consistent"]
-        use_all_nodes(cluster, [0], done)

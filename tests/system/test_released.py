@@ -8,6 +8,8 @@ and write their directories during the test.
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -15,7 +17,7 @@ import pytest
 
 from tests.rdb.samples import connect, contents, fill
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
-from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, built
+from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, WITH_HOMES, built, replace_all
 
 pytestmark = pytest.mark.deep
 
@@ -70,7 +72,7 @@ def stored_at(node: ClusterNode) -> dict[object, object]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS])
+@pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS, WITH_HOMES])
 def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str, tmp_path: Path) -> None:
     """They have all types, groups, fields that expire, a bucket that is together, a cache and a placement."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16", "--placement", "tokens"])
@@ -88,20 +90,46 @@ def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str,
                 client.execute_command("SELECT", database)
                 fill(client.execute_command, "redis-7.4")
                 client.execute_command("DEL", "text", "set16")
-        if commit == WITH_GENERATIONS:
+        if commit != WITH_GROUPS:
             assert first.document("PATCH", "/v1/buckets/0", {"together": True})["together"]
+        if commit == WITH_HOMES:
+            assert first.document("PATCH", "/v1/buckets/1", {"home": "default"})["home"] == "default"
         before = stored_at(first)
         assert before["placement"] == "tokens"
         assert all(len(before[database][1]) > 20 for database in BUCKETS)
         # One directory is left as a crash leaves it.
         last.kill()
-        assert [node.stop() for node in cluster.running()] == [0, 0]
-        for node in cluster.nodes:
-            node.tree = None
-        cluster.start()
-        cluster.wait_ready()
+        replace_all(cluster, None)
         for node in cluster.nodes:
             assert stored_at(node) == before
         fourth = cluster.add().start()
         cluster.join([fourth])
         assert stored_at(fourth) | {"assignment": before["assignment"]} == before
+
+
+EMBEDDED = """
+import asyncio, sys
+from sadik.node.embedded import form_cluster, open_node
+
+async def main(data, item):
+    async with (
+        open_node("a", data=f"{data}/a", partitions=16) as a,
+        open_node("b", data=f"{data}/b", seeds=[a.address]) as b,
+    ):
+        await form_cluster(a, b)
+        await a.put(b"cart", item.encode())
+        print(*sorted(value.decode() for value in (await b.get(b"cart")).values))
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.timeout(600)
+def test_directories_of_embedded_nodes_open_after_an_upgrade_and_a_downgrade(tmp_path: Path) -> None:
+    def siblings_after(item: str, tree: Path | None) -> list[str]:
+        command = [sys.executable, "-c", EMBEDDED, str(tmp_path), item]
+        return subprocess.check_output(command, cwd=tree, text=True).split()
+
+    assert siblings_after("eggs", built(WITH_HOMES)) == ["eggs"]
+    assert siblings_after("milk", None) == ["eggs", "milk"]
+    assert siblings_after("tea", built(WITH_HOMES)) == ["eggs", "milk", "tea"]

@@ -9,61 +9,18 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from redis.cluster import RedisCluster
 
 from sadik.client import SyncClient
 from sadik.errors import Unavailable
-from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, free_ports, wait_until
+from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 from tests.system.cluster_load import LOST, Load, missing, sample
-from tests.system.slot_harness import masters_at, port_of
-from tests.system.versions import UPGRADED_IN_TURN, WITH_EXACT_BUCKETS, built, replace_version
+from tests.system.versions import UPGRADED_IN_TURN, WITH_EXACT_BUCKETS, built, replace_all, replace_version
 
 pytestmark = pytest.mark.deep
-
-EARLIER = "6a0322e"
-"""A commit without limits, slots and exact buckets."""
-
-
-@pytest.fixture(scope="module")
-def earlier() -> Path:
-    return built(EARLIER)
-
-
-@pytest.fixture(scope="module")
-def released() -> Path:
-    return built(WITH_EXACT_BUCKETS)
 
 
 def has_all_reports(node: ClusterNode) -> bool:
     return all(one["report"] for one in node.document("GET", "/v1/overview")["nodes"])
-
-
-def try_a_limit(node: ClusterNode, *, later: list[str]) -> None:
-    """Earlier versions cannot read a bucket with a limit, so it waits for all nodes."""
-
-    def put(**properties: int) -> str:
-        try:
-            node.document("PUT", "/v1/buckets/limited", properties)
-        except HttpProblem as problem:
-            return str(problem.document["detail"])
-        return ""
-
-    refusal = f"limits need a newer version of Sadik on node {', '.join(later)}" if later else ""
-    wait_until(lambda: put(requests_per_second=1000) == refusal, 10, f"the answer is {refusal!r}")
-    assert put() == ""
-
-
-@pytest.mark.timeout(600)
-def test_a_limit_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path / "cluster", 3)
-    for node in cluster.nodes:
-        node.tree = earlier
-    with cluster:
-        cluster.start()
-        cluster.join(cluster.nodes[1:])
-        for node in cluster.nodes:
-            replace_version(cluster, node, None)
-            try_a_limit(node, later=[one.name for one in cluster.nodes if one.tree])
 
 
 @pytest.mark.timeout(600)
@@ -113,8 +70,9 @@ def test_upgrade_and_way_back_under_load(commit: str, tmp_path: Path) -> None:
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path) -> None:
+def test_way_back_from_a_bucket_that_was_together(tmp_path: Path) -> None:
     """The steps of the manual are enough. Until then the released version stays out."""
+    released = built(WITH_EXACT_BUCKETS)
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
     first, *_, last = cluster.nodes
     keys = [b"key%d" % number for number in range(30)]
@@ -136,10 +94,7 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
         cluster.start()
         cluster.join(cluster.nodes[1:])
         fill(b"2")
-        for node in cluster.nodes:
-            if node is last:
-                assert "newer version of Sadik on node n3" in change("0", together=True)
-            replace_version(cluster, node, None)
+        replace_all(cluster, None)
         wait_until(lambda: not change("0", together=True), 30, "the bucket is together")
         assert (change("1", consistent=True), change("1", consistent=False)) == ("", "")
         fill(b"0")
@@ -156,8 +111,8 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
         cluster.wait_ready()
         wait_until(lambda: first.request("DELETE", "/v1/buckets/0")[0] < 300, 30, "the bucket is removed")
         fill(b"0")
+        replace_all(cluster, released)
         for node in cluster.nodes:
-            replace_version(cluster, node, released)
             for database, expected in ((b"0", keys), (b"1", keys), (b"3", [b"1"] * len(keys))):
                 assert (
                     node.pipeline([(b"SELECT", database), *((b"GET", key) for key in keys)])[1:] == expected
@@ -165,78 +120,6 @@ def test_way_back_from_a_bucket_that_was_together(released: Path, tmp_path: Path
             assert node.pipeline([(b"SELECT", b"2"), (b"EXISTS", *keys)])[1] == b":0"
         for node in cluster.nodes:
             assert node.pipeline([(b"SELECT", b"1"), (b"SET", node.name.encode(), b"v")])[1] == b"+OK"
-
-
-@pytest.mark.timeout(600)
-def test_slots_in_a_cluster_of_an_earlier_version(earlier: Path, tmp_path: Path) -> None:
-    """Its data stays where it is. Cluster clients use the upgraded nodes, and slots wait for all of them."""
-    cluster = Cluster(tmp_path / "cluster", 2)
-    for node in cluster.nodes:
-        node.tree = earlier
-    keys = [b"{tag}%d" % number for number in range(50)]
-    first, second = cluster.nodes
-    with cluster:
-        cluster.start()
-        cluster.join([second])
-        assert first.pipeline([(b"SET", key, key) for key in keys]) == [b"+OK"] * 50
-        for node, port in zip(cluster.nodes, free_ports(2), strict=True):
-            if node is second:
-                with pytest.raises(HttpProblem, match="slots need a newer version of Sadik on node n2"):
-                    first.document("PATCH", "/v1/buckets/1", {"slots": True})
-            assert node.stop() == 0
-            node.tree, node.options = None, ["--resp-cluster", f"{node.host}:{port}"]
-            node.start()
-            cluster.wait_ready()
-            upgraded = {port_of(one) for one in cluster.nodes if one.tree is None}
-            wait_until(
-                lambda ports=upgraded: masters_at(first) == ports, 60, "the map has the upgraded nodes"
-            )
-            with RedisCluster(node.host, port) as client:
-                assert [client.get(key) for key in keys] == keys
-        assert "slots" not in first.document("GET", "/v1/buckets/0")
-        assert first.document("PATCH", "/v1/buckets/1", {"slots": True})["slots"]
-
-
-@pytest.mark.timeout(600)
-def test_an_exact_bucket_waits_for_the_upgrade_of_all_nodes(earlier: Path, tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path / "cluster", 2, options=["--partitions", "16"])
-    first, second = cluster.nodes
-    first.tree = second.tree = earlier
-
-    def make_exact() -> bool:
-        return bool(first.document("PUT", "/v1/buckets/1", {"consistent": True})["consistent"])
-
-    with cluster:
-        cluster.start()
-        cluster.join([second])
-        for node in cluster.nodes:
-            if node is second:
-                with pytest.raises(
-                    HttpProblem, match=r"consistent.* need a newer version of Sadik on node n2"
-                ):
-                    make_exact()
-                assert "consistent" not in first.document("GET", "/v1/buckets/1")
-            assert node.stop() == 0
-            node.tree = None
-            node.start()
-            cluster.wait_ready()
-        wait_until(make_exact, 30, "the bucket is exact")
-        for number, node in enumerate(cluster.nodes * 2, 1):
-            assert node.pipeline([(b"SELECT", b"1"), (b"INCR", b"ids")])[1] == b":%d" % number
-
-
-@pytest.mark.timeout(600)
-def test_earlier_version_stays_out_of_a_cluster_with_slots(earlier: Path, tmp_path: Path) -> None:
-    """An earlier version would look for keys in the wrong partitions."""
-    with Cluster(tmp_path / "cluster", 2) as cluster:
-        founder, other = cluster.nodes
-        founder.start()
-        founder.tree = other.tree = earlier
-        with pytest.raises(RuntimeError, match=r"the cluster of the seeds has hash 'blake3-128\+slots'"):
-            other.start()
-        assert founder.stop() == 0
-        with pytest.raises(RuntimeError, match=r"was born with hash 'blake3-128\+slots'"):
-            founder.start()
 
 
 def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> list[str]:
@@ -259,14 +142,14 @@ def write_until(is_over: threading.Event, addresses: list[str], secret: str) -> 
 
 @pytest.mark.torture
 @pytest.mark.timeout(600)
-def test_another_secret_under_load(released: Path, tmp_path: Path) -> None:
+def test_another_secret_under_load(tmp_path: Path) -> None:
     """The first round of restarts is an upgrade as well; the client that works on is told between the two."""
     files = {name: tmp_path / name for name in ("old", "new")}
     for name, file in files.items():
         file.write_text(f"the {name} secret of all\n")
     cluster = Cluster(tmp_path / "cluster", 3, options=["--secret-file", str(files["old"])])
     for node in cluster.nodes:
-        node.tree, node.secret = released, "the old secret of all"
+        node.tree, node.secret = built(UPGRADED_IN_TURN[0]), "the old secret of all"
     addresses = [f"{node.host}:{node.resp_port}" for node in cluster.nodes]
     with cluster:
         cluster.start()

@@ -1,28 +1,28 @@
-"""The procedures of docs/upgrading.md lose no acknowledged update."""
+"""A rolling upgrade loses no acknowledged update."""
 
 from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
-from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, built, replace_version, wait_until_stoppable
+from tests.system.versions import UPGRADED_IN_TURN, built, replace_version, wait_until_stoppable
 
 pytestmark = pytest.mark.deep
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("commit", "pauses"), [(WITH_GENERATIONS, False), (WITH_GROUPS, True)])
-def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Path, *, pauses: bool) -> None:
+@pytest.mark.parametrize("commit", UPGRADED_IN_TURN)
+def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path / "cluster", 3)
     for node in cluster.nodes:
         node.tree = built(commit)
     acknowledged: list[tuple[bytes, bytes]] = []
-    is_over, gates = threading.Event(), [threading.Lock() for _ in range(6)]
+    is_over = threading.Event()
 
     def append(client: int, node: ClusterNode) -> None:
         number = 0
@@ -31,7 +31,7 @@ def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Pat
             token = b"%d.%d" % (client, number)
             # New keys keep the values short.
             keys = [b"log%d:%d" % (index, len(acknowledged) // 5000) for index in range(12)]
-            with gates[client], suppress(OSError, EOFError):
+            with suppress(OSError, EOFError):
                 replies = node.pipeline([(b"APPEND", key, token + b",") for key in keys])
                 acknowledged.extend(
                     [(key, token) for key, one in zip(keys, replies, strict=True) if one[:1] == b":"]
@@ -41,19 +41,16 @@ def test_concurrent_appends_survive_a_rolling_upgrade(commit: str, tmp_path: Pat
         goal = len(acknowledged) + 2000
         wait_until(lambda: len(acknowledged) >= goal, 60, "the clients make progress")
 
-    with cluster, ThreadPoolExecutor(len(gates)) as pool:
+    with cluster, ThreadPoolExecutor(6) as pool:
         cluster.start()
         cluster.join(cluster.nodes[1:])
         clients = [pool.submit(append, *pair) for pair in enumerate(cluster.nodes * 2)]
         try:
             for node in cluster.nodes:
                 wait_for_appends()
-                with ExitStack() as paused:
-                    for gate in gates if pauses else ():
-                        paused.enter_context(gate)
-                    replace_version(cluster, node, None)
-                    for other in cluster.nodes:
-                        wait_until_stoppable(other)
+                replace_version(cluster, node, None)
+                for other in cluster.nodes:
+                    wait_until_stoppable(other)
             wait_for_appends()
         finally:
             is_over.set()

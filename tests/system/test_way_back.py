@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from tests.system.versions import ROOT, UPGRADED_IN_TURN, unpack
+from tests.system.versions import ROOT, UPGRADED_IN_TURN, UPGRADED_TOGETHER, unpack
 
 ROW = re.compile(r"^\| (0\.[^|]*) \| ([^|]*) \|$", re.MULTILINE)
 RELEASES = {
+    "af67a006": "0.5.0",
     "eb7fda81": "0.4.0",
     "9273f46f": "0.3.0 (second release)",
     "f6163924": "0.3.0 (first release)",
@@ -47,7 +48,7 @@ def refused_by(commit: str, tree: Path) -> set[str]:
     return refused
 
 
-@pytest.mark.parametrize("commit", [*UPGRADED_IN_TURN, "f0c3d16"])
+@pytest.mark.parametrize("commit", [*UPGRADED_IN_TURN, *UPGRADED_TOGETHER, "f0c3d16"])
 def test_the_manual_names_the_options_that_a_version_refuses(commit: str, tmp_path: Path) -> None:
     """Each row also holds for the versions of the rows below it."""
     named: set[str] = set()

@@ -17,14 +17,18 @@ from tests import quick_compiler
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
+WITH_HOMES = "af67a006"
+"""The first release with home sites and embedded nodes."""
 WITH_GENERATIONS = "eb7fda81"
 """The first release with takeover, and with conversions that give a bucket a new generation."""
 WITH_GROUPS = "9273f46f"
 """The first release with consumer groups, caches, conversions and placements."""
 WITH_EXACT_BUCKETS = "f6163924"
 """The release before it."""
-UPGRADED_IN_TURN = (WITH_GENERATIONS, WITH_GROUPS, WITH_EXACT_BUCKETS)
+UPGRADED_IN_TURN = (WITH_HOMES, WITH_GENERATIONS)
 """The releases whose nodes are upgraded one after another, the latest first."""
+UPGRADED_TOGETHER = (WITH_GROUPS, WITH_EXACT_BUCKETS)
+"""The releases before them, whose nodes must all stop for an upgrade."""
 
 
 def git(*arguments: str) -> subprocess.CompletedProcess[bytes]:
@@ -87,3 +91,12 @@ def replace_version(cluster: Cluster, node: ClusterNode, tree: Path | None) -> t
     node.start()
     cluster.wait_ready()
     return node.name, began_s, ended_s
+
+
+def replace_all(cluster: Cluster, tree: Path | None) -> None:
+    """Stop the nodes that are running, and then start all nodes with other sources."""
+    assert {node.stop() for node in cluster.running()} == {0}
+    for node in cluster.nodes:
+        node.tree = tree
+    cluster.start()
+    cluster.wait_ready()

@@ -316,7 +316,7 @@ class Application:
                 return _json({"buckets": [escape(name) for name in readable]})
             case Route.USERS if request.method == "POST":
                 body = await self._json_body(request, self._limits.document_bytes_max, reservation)
-                return _json(await user_routes.answer(self._logins, body, self._quotas))
+                return _json(await user_routes.answer(self._logins, body))
             case Route.USERS:
                 return _json(user_routes.list_users(self._logins, self._quotas))
             case Route.BUCKET:
@@ -468,8 +468,6 @@ class Application:
             # The properties are read only now, because they may have changed during the wait for the body.
             known = self._buckets.properties(target.bucket) if request.method == "PATCH" else None
             properties = bodies.decode_properties(body, known)
-            if self._quotas is not None and (properties.requests_per_second or properties.bytes_max):
-                self._quotas.check_level()
             await self._bucket_changes.set_properties(target.bucket, properties)
         document = bodies.properties_document(self._buckets.properties(target.bucket))
         if not is_change and self._quotas is not None:

@@ -33,7 +33,6 @@ from sadik.client.replies import ErrorReply
 from sadik.commands.replies import texts_of
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
-from sadik.features.capabilities import Capabilities
 from sadik.features.keyspace.listing import BucketLister, cursor_at, position_of
 from sadik.features.keyspace.pauses import being_converted
 from sadik.kernels import typed
@@ -98,7 +97,6 @@ class Lines:
     def __init__(
         self,
         buckets: BucketRegistry,
-        capabilities: Capabilities,
         listing: BucketLister,
         values: SiblingValues,
         run: CommandRunner,
@@ -107,7 +105,6 @@ class Lines:
         value_bytes_max: int,
     ) -> None:
         self._buckets = buckets
-        self._capabilities = capabilities
         self._listing = listing
         self._values = values
         self._run = run
@@ -199,19 +196,11 @@ class Lines:
         asked = [
             [b"HPEXPIRETIME", record.key, b"FIELDS", b"%d" % len(names), *names]
             for record in records
-            if record.kind == typed.HASH and (names := pages[record.key].items[::2]) and self._has_expiries()
+            if record.kind == typed.HASH and (names := pages[record.key].items[::2])
         ]
         for words, expiries in zip(asked, await run_or_raise(self._run, bucket, asked), strict=True):
             pages[words[1]].expiries.extend(expiries)
         return pages
-
-    def _has_expiries(self) -> bool:
-        """Whether fields can have expiries. They cannot while a node has an earlier version."""
-        try:
-            self._capabilities.check_field_expiries()
-        except SadikError:
-            return False
-        return True
 
     async def _collection_lines(
         self, record: Record, page: _ScannedPage | None, after: bytes | None

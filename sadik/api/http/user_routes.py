@@ -54,7 +54,7 @@ def list_users(logins: Logins, quotas: Quotas | None = None) -> dict[str, Any]:
     return {"users": [_user_document(account, quotas) for account in logins.users.accounts()]}
 
 
-async def answer(logins: Logins, body: bytes, quotas: Quotas | None = None) -> dict[str, Any]:
+async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
     """Add, change or remove a user. Returns the user, with any new password or token.
 
     Raises:
@@ -91,8 +91,6 @@ async def answer(logins: Logins, body: bytes, quotas: Quotas | None = None) -> d
     limits = {name: getattr(order, name) for name in _LIMITS if getattr(order, name) is not msgspec.UNSET}
     for name, limit in limits.items():
         check_limit(name, limit)
-    if any(limits.values()) and quotas is not None:
-        quotas.check_level()
     account = msgspec.structs.replace(account, **patterns, **{name: limits[name] or 0 for name in limits})
     await logins.store(account)
     return {**_user_document(account, None), **told}

@@ -51,7 +51,7 @@ class ClusterLink(NamedTuple):
 
 
 class _PortRequest(Packed, array_like=True, frozen=True):
-    """The payload of CLUSTER_PORT. Earlier versions send none.
+    """The payload of CLUSTER_PORT.
 
     Attributes:
         machine: The sender's machine, from ``machine_of``.
@@ -201,7 +201,6 @@ class ClusterPort:
             bytes,
             self._answer,
             timeout_ms=_ASK_MS,
-            empty=_PortRequest(),
         )
         self._asking = StandingRequest(peers, self._endpoint, self._request_for, self._on_address)
 

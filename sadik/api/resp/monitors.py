@@ -36,7 +36,6 @@ from sadik.node.buckets.key_placement import DATABASES
 
 log = logging.getLogger("sadik.resp")
 
-_LEVEL: Final = 8
 _TELL_MS: Final = 1000
 """The longest wait of MONITOR for other nodes. A node that has not answered is asked again."""
 _MESSAGE_BYTES: Final = 1 << 20
@@ -84,7 +83,6 @@ class Monitors:
         self._unsent_bytes = 0
         self._dropped: Counter[tuple[NodeId, Scope]] = Counter()
         self._peers: Peers | None = None
-        self._check_level: Callable[[int, str], None] = lambda level, what: None
         self._wanted: set[Scope] = set()
         """The scopes that this node wants from the others."""
         self._telling: StandingRequest[MonitorScopes, None] | None = None
@@ -94,15 +92,9 @@ class Monitors:
         return None in self._watched or bucket in self._watched
 
     async def add(self, session: Session) -> None:
-        """Make a connection a monitor, once the other nodes know of it.
-
-        Raises:
-            Unavailable: A node has an earlier version, so its commands would be missing.
-        """
+        """Make a connection a monitor, once the other nodes know of it."""
         if session.id not in self._connections:
             return
-        if session.cluster is None:
-            self._check_level(_LEVEL, "monitors")
         sees_all = session.user.may(Right.OPERATE) and session.bucket in DATABASES
         self._monitors[session.id] = _Monitor(None if sees_all else session.bucket, bool(session.cluster))
         self._update()
@@ -192,9 +184,9 @@ class Monitors:
 
     # Other nodes.
 
-    def connect(self, peers: Peers, check_level: Callable[[int, str], None]) -> None:
+    def connect(self, peers: Peers) -> None:
         """Exchange lines with the other nodes. Call this before there are any links."""
-        self._peers, self._check_level = peers, check_level
+        self._peers = peers
         peers.on_batch(Kind.MONITORED, self._on_lines)
         peers.watch(lambda peer: None, lambda node, reason: self._set_remote_scopes(node, set()))
         self._telling = StandingRequest(

@@ -81,8 +81,9 @@ class PublishedMessage(Packed, frozen=True):
 class ListenRequest(Packed, frozen=True):
     """LISTEN: asks a node for its published messages.
 
-    Earlier versions send no payload, and would take a sharded message for an ordinary one. The processes of a
-    node also tell each other the ``changes`` of their subscriptions.
+    Attributes:
+        takes_sharded: Always true. Versions before 0.6.0 send sharded messages only then.
+        changes: Changes of the sender's subscriptions, for the other processes of its node.
     """
 
     takes_sharded: bool = False
@@ -135,7 +136,6 @@ class PubSub:
         self.publishers: dict[int, int] = {}
         self._peers: Peers | None = None
         self.listening: set[NodeId] = set()
-        self._taking_sharded: set[NodeId] = set()
         self._local_processes: set[NodeId] = set()
         self._processes = ProcessSubscriptions(lambda process, changes, done: None)
         self.may_read: Callable[[bytes, str], bool] = lambda bucket, user: True
@@ -274,7 +274,7 @@ class PubSub:
         return bool(self.listening or self._subscribers)
 
     def _publish(self, published: PublishedMessage, session_id: int) -> int:
-        nodes = self.listening & self._taking_sharded if published.is_sharded else self.listening
+        nodes = self.listening
         if self._peers is not None and (nodes or self._wanted_nodes()):
             number, after = self._order.next_message(nodes)
             published = replace(published, number=number, after=after)
@@ -371,7 +371,7 @@ class PubSub:
             NoneType,
             self._on_listen,
             timeout_ms=_LISTEN_MS,
-            empty=ListenRequest(False),
+            empty=ListenRequest(True),
         )
         self._processes = ProcessSubscriptions(
             lambda process, changes, done: endpoint.begin(process, ListenRequest(True, changes), done)
@@ -409,11 +409,8 @@ class PubSub:
         self._local_processes.discard(node)
         self._processes.remove_process(node)
         self.listening.discard(node)
-        self._taking_sharded.discard(node)
 
     def _on_listen(self, node: NodeId, request: ListenRequest) -> None:
-        if request.takes_sharded:
-            self._taking_sharded.add(node)
         self.listening.add(node)
         self._processes.take(node, request.changes)
 

@@ -56,7 +56,6 @@ class MessageOrder:
         first_number: It is above the numbers of the node's earlier runs.
         timeout_ms: The longest wait for a node whose message is missing.
         passed_over: Gives the nodes that no message waits for.
-        is_known: Tells whether all nodes know NUMBERS.
     """
 
     def __init__(
@@ -65,10 +64,9 @@ class MessageOrder:
         first_number: int = 0,
         timeout_ms: int = 5000,
         passed_over: Callable[[], Collection[str]] = frozenset,
-        is_known: Callable[[], bool] = lambda: True,
     ) -> None:
         self._node, self._number, self._timeout_ms = node, first_number, timeout_ms
-        self._passed_over, self._is_known = passed_over, is_known
+        self._passed_over = passed_over
         self._peers: Peers | None = None
         # By linked node, the number up to which its messages have come or are given up.
         self._received: dict[str, int] = {}
@@ -106,7 +104,7 @@ class MessageOrder:
 
     def tell(self, node: NodeId) -> None:
         """Call this before commands leave for a node. Their messages then follow all that this node knows."""
-        if self._latest and node not in self._told_all and self._peers is not None and self._is_known():
+        if self._latest and node not in self._told_all and self._peers is not None:
             self._told_own.add(node)
             self._told_all.add(node)
             self._peers.send(node, Kind.NUMBERS, 0, (encode(MessageNumbers(self._latest)),))

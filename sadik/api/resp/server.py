@@ -117,7 +117,6 @@ class RespServer:
             stamp_at(clock.wall_ms()),
             config.limits.request_timeout_ms,
             lambda: node.health.degraded,
-            lambda: node.capabilities.keeps_message_order,
         )
         self.pubsub = PubSub(self._connections, node.id, barrier.add, order)
         self.pubsub.may_read = self._may_read
@@ -396,11 +395,6 @@ class RespServer:
         """Charge all commands of a transaction to their limits, or none of them."""
         if self._quotas is not None and self._quotas.exist:
             metering.take_together(self._quotas, session, commands)
-
-    def check_quotas(self) -> None:
-        """Raise ``Unavailable`` while a node would not understand a limit."""
-        if self._quotas is not None:
-            self._quotas.check_level()
 
     def _on_settings(self) -> None:
         for connection in list(self._connections.values()):

@@ -15,7 +15,7 @@ from typing import Final
 from sadik.api.full_node import FullNode
 from sadik.env.backoff import Backoff, jittered_ns
 from sadik.env.entropy import Entropy
-from sadik.errors import SadikError, StorageFull, Unavailable
+from sadik.errors import SadikError, StorageFull
 from sadik.features.keyspace.scattering import still_whole, warning
 from sadik.ids import node_of, process_name, process_number
 from sadik.node.buckets.registry import ELEMENTS
@@ -23,7 +23,6 @@ from sadik.storage.reserve import reserve_of
 
 log = logging.getLogger("sadik.supervisor")
 
-_LEVEL: Final = 3
 _PAUSES: Final = Backoff(1000, 30_000)
 """The pauses between attempts to commit. Nodes that start together must not keep splitting the votes."""
 _REPORT_AFTER_NS: Final = 5_000_000_000
@@ -76,23 +75,9 @@ class Arrangement:
         if me not in members.present():
             return
         own = [name for name in members.state.layout.everybody if node_of(name) == me]
-        self.needed = {1, *map(process_number, own)}
-        reason = self._lacks_level()
-        if not reason:
-            self.needed.update(range(1, self._wanted + 1))
-            self._remove_spare()
-            reason = await self._commit()
-        self._report_wait(reason)
-
-    def _lacks_level(self) -> str:
-        """The reason why no further process may become a member. Older versions cannot read its name."""
-        if self._wanted == 1 or any(node_of(name) != name for name in self._members.present()):
-            return ""
-        try:
-            self._members.check_level(_LEVEL, "further processes")
-        except Unavailable as error:
-            return str(error)
-        return ""
+        self.needed = {*range(1, self._wanted + 1), *map(process_number, own)}
+        self._remove_spare()
+        self._report_wait(await self._commit())
 
     def _remove_spare(self) -> None:
         members = self._members

@@ -79,7 +79,6 @@ async def _first_with_elements(
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result. A timeout of None never waits."""
     if timeout_s is not None and call.pipeline.may_wait:
-        call.server.node.capabilities.check_lists()
         places = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
         waiting = call.server.waiting
         return await waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried, pops)

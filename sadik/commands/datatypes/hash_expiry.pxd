@@ -11,7 +11,7 @@ from sadik.features.transactions.transaction cimport Transaction
 cdef Py_ssize_t _PART_FIELDS
 
 cpdef put_field(Call call, Record field, bytes value, when)
-cpdef _allow_expiry(Call call, Record field)
+cpdef _allow_expiry(Record field)
 cpdef _change_expiry(Call call, Record field, when)
 @cython.locals(number=Py_ssize_t)
 cdef _check_names(Call call, FieldPlaces places)

@@ -45,15 +45,14 @@ def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
     if when == -1:
         field.put(value)
     elif when > call.now_ms:
-        _allow_expiry(call, field)
+        _allow_expiry(field)
         field.put(value, when)
     elif field.exists:
         field.delete()
 
 
-def _allow_expiry(call: Call, field: Record) -> None:
+def _allow_expiry(field: Record) -> None:
     assert field.owner is not None, "a field has a key"
-    call.server.node.capabilities.check_field_expiries()
     field.owner.expect_lapse()
 
 
@@ -62,7 +61,7 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
     if 0 <= when <= call.now_ms:
         field.delete()
         return _DELETED
-    _allow_expiry(call, field)
+    _allow_expiry(field)
     value = field.payload
     field.expire_field(when, call.transaction.store.proven_for(field))
     keep_expiry(field, value, when)

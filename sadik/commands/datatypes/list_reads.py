@@ -1,4 +1,4 @@
-"""Commands that read lists. They run at the list's coordinator, which knows the lent elements.
+"""Commands that read lists. They run at the list's coordinator, which has it in memory.
 
 This module is compiled (``list_reads.pxd``).
 """
@@ -13,7 +13,7 @@ from sadik.commands.command import Command, Handler
 from sadik.commands.datatypes.sorted_set_ranges import ByRank
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply
-from sadik.features.transactions.interface import LENDER
+from sadik.features.transactions.interface import LIST_READER
 from sadik.kernels import typed
 
 _NO_RANK: Final = (
@@ -90,7 +90,7 @@ def _not_negative(word: bytes, operand: bytes) -> int:
 
 def _row(name: str, arity: int, since: str, summary: str, handler: Handler) -> Command:
     flags = ("readonly", "fast") if handler is length else ("readonly",)
-    return Command(name, arity, flags, 1, 1, 1, "list", since, summary, handler, need=LENDER)
+    return Command(name, arity, flags, 1, 1, 1, "list", since, summary, handler, need=LIST_READER)
 
 
 ROWS: Final = (

@@ -20,6 +20,3 @@ cpdef remove(Call call)
 cpdef move_between(Call call, bint from_left, bint to_left)
 cpdef bint is_left(bytes word) except -1
 cpdef move(Call call)
-cpdef lend(Call call)
-@cython.locals(owner=Record, record=Record)
-cpdef take(Call call)

@@ -22,7 +22,6 @@ from sadik.commands.arguments import (
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Handler, Partial
 from sadik.commands.cross_partition import cross_slot_error
-from sadik.commands.datatypes.hashes import check_kind
 from sadik.commands.datatypes.list_positions import POSITION_BYTES_MAX, is_position
 from sadik.commands.datatypes.ordered import OrderedCollection, part_of
 from sadik.commands.datatypes.range_removal import MANY, RemovalProgress, sweep
@@ -125,37 +124,9 @@ def end_and_count(arguments: Sequence[bytes]) -> tuple[bool, int]:
 
 
 def pop_part(call: Call) -> Reply:
-    """SADIK.POP key {LEFT | RIGHT} count: the elements of one commit. Earlier versions send it."""
+    """SADIK.POP key {LEFT | RIGHT} count: the elements of one commit."""
     left, count = end_and_count(call.arguments)
     return part_reply(OrderedCollection(call, call.record).pop(count, left), count)
-
-
-def lend(call: Call) -> Reply:
-    """SADIK.LEND key {LEFT | RIGHT} count: position and value of elements that are hidden for a while."""
-    left, count = end_and_count(call.arguments)
-    entries = OrderedCollection(call, call.record).at_end(count, left)
-    call.transaction.lend(call.record, [position for position, _ in entries])
-    return [part for entry in entries for part in entry]
-
-
-def take(call: Call) -> Reply:
-    """SADIK.TAKE key position [position ...]: removes elements, and answers how many there were."""
-    name, key, *positions = call.arguments
-    transaction, owner, part = call.transaction, call.record, positions[:PART_ELEMENTS]
-    check_kind(owner, typed.LIST)
-    reply = 0
-    for position in part if owner.kind == typed.LIST else ():
-        if (
-            len(position) <= POSITION_BYTES_MAX
-            and (record := transaction.element(owner, typed.LIST, position)).exists
-        ):
-            record.delete()
-            reply += 1
-    transaction.end_loans(owner, part)
-    if reply:
-        owner.forget_expiry()
-    rest = positions[PART_ELEMENTS:]
-    return Partial(reply, [name, key, *rest]) if rest else reply
 
 
 # The middle of a list.
@@ -278,12 +249,7 @@ def _row(name: str, arity: int, flags: str, since: str, summary: str, handler: H
     return Command(
         *(name, arity, ("write", *flags.split()), 1, 1 + moves, 1),
         *("sadik" if name.startswith("sadik.") else "list", since, summary, handler),
-        combine={
-            "lpop": all_popped,
-            "rpop": all_popped,
-            "lrem": sum_of_parts,
-            "sadik.take": sum_of_parts,
-        }.get(name, last_reply),
+        combine={"lpop": all_popped, "rpop": all_popped, "lrem": sum_of_parts}.get(name, last_reply),
         target=0 if moves else None,
     )
 
@@ -304,7 +270,5 @@ ROWS: Final = (
     _row("lrem", 4, "", "1.0.0", "Removes elements by their value.", remove),
     _row("ltrim", 4, "", "1.0.0", "Keeps only a range.", trim),
     _row("sadik.pop", 4, "", "0.3.0", "Takes as many elements as one commit holds.", pop_part),
-    _row("sadik.lend", 4, "noscript", "0.3.0", "Hides elements for some seconds.", lend),
-    _row("sadik.take", -3, "", "0.3.0", "Removes elements by their positions.", take),
     _row("sadik.place", -4, "denyoom", "0.3.0", "Writes elements at their positions.", place),
 )

@@ -83,10 +83,6 @@ class OrderedCollection:
         """Make the key a collection, unless it is one."""
         call, owner = self._call, self._owner
         if self.members is None:
-            call.server.node.capabilities.check_lists()
-            # The last element may be lent, and not removed yet.
-            if call.transaction.lent(owner):
-                owner.forget_expiry()
             owner.open(self._kind, default_expiry_ms(call))
 
     def write(self, entries: Sequence[Entry]) -> None:

@@ -60,9 +60,6 @@ def sweep(
     total = sum(stop - first for first, stop in spans)
     if stage is RemovalProgress.OVER or total <= least:
         return None, RemovalProgress.OVER
-    if collection.kind == typed.LIST and call.transaction.lent(call.record):
-        # A lent element is hidden, and comes back if its client has not got it.
-        return None, stage
     latest, counts = _highest_floor(call, collection), [0] * len(spans)
     if not latest:
         return None, RemovalProgress.OVER

@@ -165,7 +165,7 @@ async def _rename(call: Call, *options: bytes) -> bool:
     if call.replication.is_linearizable:
         raise cross_slot_error(call, "both keys", "; nothing was done")
     source, destination = (TransferEnd(call, key, call.session.bucket) for key in (old, new))
-    if call.server.node.capabilities.takes_dumps() and (pages := await source.read()) and pages[0].kind:
+    if (pages := await source.read()) and pages[0].kind:
         return await destination.write(pages, not options) and await source.remove(pages, destination)
     for _ in range(_TRIES_MAX):
         context = await run(call, b"SADIK.COPY", old, new, *options)
@@ -185,7 +185,6 @@ def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferE
     session = call.session
     if not session.user.may(Right.WRITE, bucket):
         raise CommandError(f"NOPERM {session.user.refusal(Right.WRITE, bucket)}")
-    call.server.node.capabilities.check_transfers()
     destination = TransferEnd(call, new, bucket)
     call.server.take_together(destination.session, [[b"SET", new, b""]])
     return TransferEnd(call, call.arguments[1], session.bucket), destination

@@ -33,7 +33,7 @@ from sadik.commands.session import Session
 from sadik.commands.values import Reply
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, ProtocolError
-from sadik.features.transactions.interface import LENDER, ONE_NODE, REPLICA
+from sadik.features.transactions.interface import LIST_READER, ONE_NODE, REPLICA
 from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
 
@@ -193,7 +193,9 @@ def drop(call: Call) -> Reply:
 _ROW: Final = (1, 1, 1, "sadik", "0.3.0")
 _WRITE: Final = ("write", "noscript")
 
-DUMP: Final = Command("sadik.dump", 3, ("readonly", "noscript"), *_ROW, "Gives a page.", dump, need=LENDER)
+DUMP: Final = Command(
+    "sadik.dump", 3, ("readonly", "noscript"), *_ROW, "Gives a page.", dump, need=LIST_READER
+)
 FILL: Final = Command("sadik.fill", -3, _WRITE, *_ROW, "Stores a page.", fill, combine=last_reply)
 ADD: Final = Command("sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Adds a page.", fill, combine=last_reply)
 """A FILL whose source stays. It adds data, so a full node refuses it."""

@@ -17,7 +17,7 @@ from sadik.commands.datatypes.whole_collections import Computation, Steps, last_
 from sadik.commands.keyspace.expiry import invalid_expire_time
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
-from sadik.features.transactions.interface import LENDER
+from sadik.features.transactions.interface import LIST_READER
 
 _HINTS: Final = {b"IDLETIME": (INT64_MAX, ""), b"FREQ": (255, " and <= 255")}
 """Hints for Redis' eviction, with their limits. They have no effect."""
@@ -93,7 +93,7 @@ ROWS: Final = (
         *("dump", 2, ("readonly",), 1, 1, 1, "generic", "2.6.0", "A value in Redis' format.", dump),
         combine=last_reply,
         is_lengthy=True,
-        need=LENDER,
+        need=LIST_READER,
     ),
     Command(
         *("restore", -4, ("write", "denyoom"), 1, 1, 1, "generic", "2.6.0"),

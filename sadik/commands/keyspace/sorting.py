@@ -9,7 +9,7 @@ This module is compiled (``sorting.pxd``).
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
@@ -34,7 +34,7 @@ from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Reply, size_of
 from sadik.errors import SadikError
-from sadik.features.transactions.interface import LENDER
+from sadik.features.transactions.interface import LIST_READER
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 
@@ -159,7 +159,7 @@ def _with_weights(
 
 
 def _runs(
-    options: _SortOptions, collection: kernel.CollectionIndex, lent: Collection[bytes], room: ReplyRoom
+    options: _SortOptions, collection: kernel.CollectionIndex, room: ReplyRoom
 ) -> Steps[list[SortedRun]]:
     """Sort each page of a collection. With a short LIMIT one run keeps the first elements so far."""
     runs: list[SortedRun] = []
@@ -167,8 +167,6 @@ def _runs(
     is_short = options.count >= 0 and stop <= STEP
     while True:
         cursor, page = collection.page(cursor, STEP)
-        if lent:
-            page = [item for item in page if item[0] not in lent]
         run = yield from _with_weights(options, collection.kind, page, room)
         if is_short and runs:
             best = runs.pop()
@@ -209,7 +207,6 @@ def _window(options: _SortOptions, collection: kernel.CollectionIndex) -> Sorted
 def _sorting(
     options: _SortOptions,
     collection: kernel.CollectionIndex,
-    lent: Collection[bytes],
     bytes_max: int,
     protocol: int,
 ) -> Steps[Handler]:
@@ -218,7 +215,7 @@ def _sorting(
     if not options.sorts and collection.kind != typed.SET and 0 <= options.count <= STEP:
         runs, skipped = [_window(options, collection)], 0
     else:
-        runs = yield from _runs(options, collection, lent, ReplyRoom(bytes_max, collection.bytes_whole()))
+        runs = yield from _runs(options, collection, ReplyRoom(bytes_max, collection.bytes_whole()))
     count = max(0, sum(map(len, runs)) - skipped)
     left = (count if options.count < 0 else min(count, options.count)) * (len(options.gets) or 1)
     room.check(left * size_of(None))
@@ -291,9 +288,7 @@ def sort(call: Call) -> Reply:
     collection = call.members(kind if kind in (typed.SET, typed.SORTED) else typed.LIST)
     if collection is None:
         return [] if options.store is None else _store(options.store, [], 0, call)
-    # Only this transaction hides the lent elements.
-    lent = call.transaction.lent(call.record) if kind == typed.LIST else ()
-    steps = _sorting(options, collection, lent, call.server.limits.output_bytes_max, call.session.protocol)
+    steps = _sorting(options, collection, call.server.limits.output_bytes_max, call.session.protocol)
     # Each run of the first part has a computation of its own, which may take unconfirmed values.
     outcome = _advance(steps, None)
     while isinstance(outcome, list):
@@ -325,7 +320,7 @@ def _row(name: str, flags: str, since: str, summary: str) -> Command:
         *(name, -2, (*flags.split(), "movablekeys"), 1, 1, 1, "generic", since, summary, sort),
         combine=last_reply,
         destination=stored_key if name == "sort" else None,
-        need=-1 if name == "sort" else LENDER,
+        need=-1 if name == "sort" else LIST_READER,
     )
 
 

@@ -103,12 +103,6 @@ def restore_steps(call: Call, payload: bytes, expires_at_ms: int) -> Steps[Handl
         return partial(_put, value, expires_at_ms)
     kind, items = _elements(value, write, call.now_ms)
     expiries = value.expiries if isinstance(value, RdbHash) else {}
-    if expiries:
-        server.node.capabilities.check_field_expiries()
-    if kind == typed.LIST:
-        server.node.capabilities.check_lists()
-    if kind == typed.STREAM:
-        server.node.capabilities.check_groups()
     name_bytes_max = NAME_BYTES_MAX - len(digest.name_under(record.name, kind, b""))
     for count, (name, text) in enumerate(items, 1):
         if len(name) > name_bytes_max:

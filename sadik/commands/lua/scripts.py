@@ -18,7 +18,7 @@ from sadik.commands.monitor_text import with_next_script
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Reply
 from sadik.features.access.rights import Right
-from sadik.features.transactions.interface import COORDINATOR, LENDER
+from sadik.features.transactions.interface import COORDINATOR, LIST_READER
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
@@ -90,7 +90,7 @@ def _row(name: str, since: str, summary: str) -> Command:
         partial(evaluate, "sha" in name, read_only),
         count_at=2,
         target=0,
-        need=LENDER if read_only else COORDINATOR,
+        need=LIST_READER if read_only else COORDINATOR,
     )
 
 

@@ -38,7 +38,7 @@ from sadik.commands.reply_room import ReplyRoom
 from sadik.commands.session import CommandError
 from sadik.commands.streams.consumer_group import REFERENCE_OPTIONS
 from sadik.commands.streams.group_trims import GroupTrim
-from sadik.commands.streams.stream_series import link, may_have_state, put_number
+from sadik.commands.streams.stream_series import link, put_number
 from sadik.commands.values import NO_ARRAY, Encoded, Reply, size_of
 from sadik.features.collections import stream_records as records
 from sadik.features.collections.stream_records import (
@@ -326,7 +326,7 @@ def delete_ids(call: Call, numbers: list[int]) -> int:
     spans = [ranks_of_ids(collection, number, number) for number in sorted(set(numbers))]
     found = [entry for first, stop in spans for entry in collection.entries(first, stop)]
     greatest = records.id_in(found[-1][0]) if found else 0
-    if greatest > records.number_under(collection, records.MAX_DELETED) and may_have_state(call, collection):
+    if greatest > records.number_under(collection, records.MAX_DELETED):
         put_number(call, records.MAX_DELETED, greatest)
     _remove(stream, found)
     return len(found)
@@ -334,8 +334,6 @@ def delete_ids(call: Call, numbers: list[int]) -> int:
 
 def place_records(call: Call) -> Reply:
     """SADIK.XPLACE key name value [name value ...]: writes the records of an export."""
-    if any(name.startswith(records.STATE) for name in call.arguments[2::2]):
-        call.server.node.capabilities.check_groups()
     return place(call, _STREAM, is_record)
 
 
@@ -527,7 +525,6 @@ async def wait_for_entries(call: Call) -> Reply:
 
     found: Sequence[tuple[bytes, Reply]] = await newer(*seen)
     if not found and wanted.block_ms is not None:
-        call.server.node.capabilities.check_lists()
         places = [
             Watched(call.session.bucket, key, typed.STREAM, _name_above(last)) for key, last in seen.items()
         ]

@@ -94,7 +94,6 @@ def create(call: Call) -> Reply:
     start = last_id_of(stream.members) if text == b"$" else parse_id(text)
     if find_group(call, call.record, name) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    call.server.node.capabilities.check_groups()
     if stream.members is None:
         stream.open()
         stream.write([last_id_record(0)])
@@ -179,7 +178,6 @@ def set_last_id(call: Call) -> Reply:
         raise CommandError(
             "ERR The entries_added specified in XSETID is smaller than the target stream length"
         )
-    call.server.node.capabilities.check_groups()
     if added >= 0:
         set_entries_added(call, collection, added)
     if deleted:

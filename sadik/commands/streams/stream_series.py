@@ -36,14 +36,6 @@ def is_settled(call: Call, owner: Record, written_ms: int) -> bool:
     return not owner.is_foreign and written_ms + call.server.underway_ms < proven_ms
 
 
-def may_have_state(call: Call, collection: kernel.CollectionIndex | None) -> bool:
-    """False while an earlier version would take the state records of a stream for entries."""
-    has_state = (
-        collection is not None and records.count_of(records.ranks_under(collection, records.STATE)) > 0
-    )
-    return has_state or call.server.node.capabilities.takes_groups()
-
-
 def put_number(call: Call, name: bytes, number: int) -> None:
     call.transaction.element(call.record, typed.STREAM, name).put(encode_numbers((number,)))
 
@@ -74,8 +66,6 @@ def link(call: Call, collection: kernel.CollectionIndex | None, name: bytes, las
                 value = resp.bulk_array([kept, b"%d" % number, b"%d" % (int(added) + 1), written])
                 call.transaction.element(owner, typed.STREAM, own).put(value)
                 return records.linked_name(number, own[-TAG_BYTES:], last)
-    if not may_have_state(call, collection):
-        return name
     if collection is not None:
         _remove_ended(call, collection)
     base, tag = records.id_in(last_name), name[ID_BYTES:]

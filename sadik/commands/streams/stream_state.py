@@ -85,7 +85,7 @@ def _read_group(
 
 
 def stream_items(stream: RdbStream, now_ms: int) -> Iterator[Element]:
-    """The records of a stream, as ``Replacement`` takes them. Call ``Capabilities.check_groups`` first.
+    """The records of a stream, as ``Replacement`` takes them.
 
     The ids must rise. A group comes last, so that no consumer reads a part of the stream.
     """

@@ -34,8 +34,6 @@ from sadik.node.pace import Pace
 
 log = logging.getLogger("sadik.quotas")
 
-LIMITS_LEVEL: Final = 1
-"""Feature level that limits need (``comms.messages.LEVEL``)."""
 _VOLATILE_SLACK: Final = 1.25
 """A cache that is this far above its limit has no key with a time to live left."""
 EXCHANGE_S: Final = 1.0
@@ -286,10 +284,6 @@ class Quotas:
         if quota.bytes_max:
             use["bytes"] = quota.held
         return {"use": use}
-
-    def check_level(self) -> None:
-        """Raise ``Unavailable`` unless all members support limits."""
-        self._node.members.check_level(LIMITS_LEVEL, "limits")
 
     def start(self) -> None:
         """Start the job that exchanges usage with the other nodes."""

@@ -17,7 +17,6 @@ from sadik.errors import SadikError, Unavailable
 from sadik.features.caches.messages import Exclusion
 from sadik.ids import NodeId, node_of
 from sadik.members.persistence import reading
-from sadik.node import levels
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.node import Node
@@ -54,11 +53,7 @@ class Exclusions:
         """Whether a cache can do without one replica's copy."""
         n = self._core.routing.effective_n(bucket.name)
         has_two = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
-        return (
-            has_two
-            and not keeps_some_keys(bucket.properties)
-            and self._core.members.has_level(levels.EXCLUSIONS)
-        )
+        return has_two and not keeps_some_keys(bucket.properties)
 
     def check(self, exclusion: Exclusion) -> None:
         """Raise ``Unavailable`` unless this node misses just that node, and is in sync with the others."""

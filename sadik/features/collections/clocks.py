@@ -13,7 +13,7 @@ from typing import Final
 from sadik.causality.clock import HybridClock
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
-from sadik.errors import ClockError, InvalidRequest, SadikError
+from sadik.errors import ClockError, SadikError
 from sadik.features.collections.comparison import Replicas
 from sadik.ids import NodeId
 
@@ -46,8 +46,7 @@ class ReplicaClocks:
             if isinstance(outcome, bytes):
                 with suppress(ClockError):
                     self._hybrid.observe(int.from_bytes(outcome[:_STAMP_BYTES], "little"))
-            # A node of an earlier version does not know the question.
-            need, left = need - isinstance(outcome, bytes | InvalidRequest), left - 1
+            need, left = need - isinstance(outcome, bytes), left - 1
             if need <= 0 or not left:
                 done()
 

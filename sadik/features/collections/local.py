@@ -5,14 +5,14 @@ from __future__ import annotations
 from sadik.env.awaiting import until
 from sadik.errors import Misrouted
 from sadik.features.collections.collection_cache import CollectionCache
-from sadik.features.collections.loans import Loans
+from sadik.features.collections.guards import Guards
 from sadik.features.collections.marks import WatchMarks
 from sadik.node.hooks import Feature
 from sadik.node.node import Node
 
 
 class LocalCollections(Feature):
-    """The cached collections, the list elements that are lent to clients, and the marks of WATCH."""
+    """The cached collections, and the guards and marks of WATCH."""
 
     def __init__(self, node: Node) -> None:
         self._node, store, limits = node, node.store, node.config.limits
@@ -25,20 +25,21 @@ class LocalCollections(Feature):
             store.memory,
         )
         self.cache.keep_alive = node.peers.keep_alive
-        self.loans = Loans(node.clock.monotonic_ns, 2 * limits.request_timeout_ms)
+        self.guards = Guards(node.clock.monotonic_ns, 2 * limits.request_timeout_ms)
         self.marks = WatchMarks(store.changes, self.cache, store.actor)
         store.set_observer(self.cache)
-        node.barrier.track(self.loans.all)
+        node.barrier.track(self.guards.all)
 
     def on_tick(self, now_ns: int) -> None:
-        self.loans.set_length(2 * self._node.request_timeout_ms)
+        self.guards.length_ms = 2 * self._node.request_timeout_ms
+        self.guards.expire(now_ns)
 
     async def drain(self, timeout_ms: int) -> None:
-        self.loans.check_new = self._refuse_loan
-        await until(lambda: self.loans.is_empty, timeout_ms)
+        self.guards.check_new = self._refuse_guard
+        await until(lambda: not self.guards.all(), timeout_ms)
 
-    def _refuse_loan(self, bucket: bytes, key: bytes) -> None:
-        """Refuse a new loan, unless the key has no other coordinator."""
+    def _refuse_guard(self, bucket: bytes, key: bytes) -> None:
+        """Refuse a new guard, unless the key has no other coordinator."""
         node = self._node
         if not node.health.is_stopping or node.routing.route(bucket, key, single=True) is not None:
             raise Misrouted(f"node {node.id} stops; nothing was done, try again")

@@ -14,7 +14,7 @@ cdef class UsedElements:
     cdef public list records
     cdef public dict unshown
     cdef public CollectionIndex shown, seen
-    cdef public object exists, lent, returned, seen_loans
+    cdef public object exists, was_guarded
     cdef public bint is_shared, is_ended, is_compared
     cdef public Record witness
     cdef public Py_ssize_t read_in

@@ -5,7 +5,6 @@ This module is compiled (``used.pxd``).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from sadik.kernels import collection_index as kernel
@@ -29,9 +28,8 @@ class UsedElements:
         witness: An element that was live when the transaction looked last.
         exists: Another node says that the stored collection has an element; None if no node has said so.
         read_in: The number of the last step that has read the whole collection.
-        lent, returned: The positions whose loans begin or end at the commit.
         seen, seen_fingerprint: The stored collection that commands have looked at, and its fingerprint then.
-        seen_loans: The loans that commands have looked at; None if they have not.
+        was_guarded: Whether the key had a guard when commands looked; None if they have not.
     """
 
     def __init__(self) -> None:
@@ -42,11 +40,9 @@ class UsedElements:
         self.witness: Record | None = None
         self.exists: bool | None = None
         self.read_in = -1
-        self.lent: Sequence[bytes] = ()
-        self.returned: Sequence[bytes] = ()
         self.seen: kernel.CollectionIndex | None = None
         self.seen_fingerprint = 0
-        self.seen_loans: frozenset[bytes] | None = None
+        self.was_guarded: bool | None = None
 
     def add(self, record: Record) -> None:
         if self.records is _NO_RECORDS:

@@ -79,7 +79,7 @@ class Watches(Feature):
         self._routing = routing
         self._store = store
         self._peers = peers
-        self._cache, self._loans = local.cache, local.loans
+        self._cache = local.cache
         # For this node's clients: the coordinator that was asked, and the call that wakes them.
         self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
         self._routed_by: object = None
@@ -180,7 +180,7 @@ class Watches(Feature):
             polled, self._polled, self._polled_ns = self._polled, {}, now_ns
             for node, place in polled:
                 self._send(node, Kind.WAKE, place, 1)
-        self._changed |= self._unsettled | dict.fromkeys(self._loans.end_overdue(now_ns))
+        self._changed |= self._unsettled
         if not (self._changed or self._woken):
             return
         self._unsettled.clear()
@@ -300,9 +300,7 @@ class Watches(Feature):
                 first, stop = cached.collection.by_name(place.after, None)
                 return _ALL_READERS * (first < stop)
             if cached is not None:
-                return len(cached.collection) - sum(
-                    name in cached.collection for name in self._loans.of(named.digest)
-                )
+                return len(cached.collection)
             (record,) = store.records([(named.bucket, place.key)]).values()
             return record.kind == place.kind and record.exists
         except SadikError:

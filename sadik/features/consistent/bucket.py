@@ -205,14 +205,14 @@ class ExactBucket:
         self._openings.forget(node)
         self.on_news()
 
-    def on_view(self, view: View, *, unites_owners: bool) -> None:
+    def on_view(self, view: View) -> None:
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
         properties = self.hard_state.bucket.properties
         is_away = [view.site_names[site] != properties.home for site in view.sites]
         # Several sites without a home keep the layout's order, so that each owns a part of the bucket.
-        unites_owners &= (len(view.site_names) == 1 or not all(is_away)) and not properties.together
+        unites_owners = (len(view.site_names) == 1 or not all(is_away)) and not properties.together
         replicas = view.nodes, targets.primaries.tobytes(), unites_owners, is_away
         if replicas != self._replicas:
             self._replicas = replicas

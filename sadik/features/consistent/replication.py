@@ -28,7 +28,7 @@ from sadik.features.consistent.records import COPIED, ExactRecords, Mark, ReadCo
 from sadik.features.consistent.service import ExactService
 from sadik.features.consistent.term import OWNER_CHANGED, Term, outcome_of
 from sadik.features.consistent.voting import SOUND
-from sadik.features.transactions.interface import LENDER, THIS_NODE, CommitOutcome
+from sadik.features.transactions.interface import LIST_READER, THIS_NODE, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
 from sadik.ids import NodeId
 from sadik.kernels import collection_index as kernel
@@ -96,7 +96,7 @@ class ExactReplication(Feature):
         self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
     ) -> NodeId | None:
         exact, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
-        if need == THIS_NODE or (need <= LENDER and _allows_stale_read(exact, partition, options)):
+        if need == THIS_NODE or (need <= LIST_READER and _allows_stale_read(exact, partition, options)):
             return None
         # The sender may not have known the owner.
         place = exact.places(is_passed=is_sent)[partition]
@@ -176,7 +176,7 @@ class ExactReplication(Feature):
             record.base = self._store.engine.get(record.digest) or b""
             record.begin_with(record.base)
 
-    def mark(self, record: Record, is_marked: bool) -> str:
+    def mark(self, record: Record) -> str:
         return repr(
             self._local.marks.of(record.digest, record.dot_source)
             if isinstance(record.dot_source, Term)

@@ -22,7 +22,6 @@ from sadik.features.consistent.voting import SOUND, Ballot, Position, Voter, sou
 from sadik.ids import NodeId
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.node import levels
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
@@ -75,7 +74,6 @@ class ExactService(Feature):
         self._always_syncs = always_syncs
         self._view = members.view
         self._entropy = entropy
-        self._unites_owners = True
         self._timeout_ms = timeout_ms
         self._sessions = ReplicaSessions(peers, self._on_new)
         peers.watch(lambda identity: self._on_link(identity.node), lambda node, reason: self._on_link(node))
@@ -121,7 +119,7 @@ class ExactService(Feature):
             if self._is_running and found.conversion and found.stops_writes:
                 self.buckets[name].hard_state.unaware = {*found.conversion.absent} & self._members.absent()
             self._store.observer.clear()
-        self.buckets[name].on_view(self._view, unites_owners=self._unites_owners)
+        self.buckets[name].on_view(self._view)
         if found.conversion is not None:
             # Clients may be waiting for the first election.
             self._tick_soon()
@@ -148,14 +146,7 @@ class ExactService(Feature):
     def on_view(self, view: View) -> None:
         self._view = view
         for bucket in self.buckets.values():
-            bucket.on_view(view, unites_owners=self._unites_owners)
-
-    def _follow_level(self) -> None:
-        """Note whether all members choose owners by ``owners.py``. Earlier versions follow the layout."""
-        unites_owners = self._members.has_level(levels.SHARED_LEADERS)
-        if unites_owners != self._unites_owners:
-            self._unites_owners = unites_owners
-            self.on_view(self._view)
+            bucket.on_view(view)
 
     def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
         """Note the nodes that should own no partition. Those just ``suspected`` lose theirs at once."""
@@ -180,7 +171,6 @@ class ExactService(Feature):
             self.on_tick(self._store.clock.monotonic_ns())
 
     def on_tick(self, now_ns: int) -> None:
-        self._follow_level()
         self._is_running = True
         if self._memory.is_full != self._is_full:
             self._is_full = self._memory.is_full

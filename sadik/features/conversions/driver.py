@@ -31,9 +31,9 @@ from sadik.features.keyspace.messages import PauseReply
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, node_of
+from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.view import View
-from sadik.node import levels
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
@@ -318,7 +318,6 @@ class Conversions(Feature):
             own = replace(own, absent=absent, next_generation=bucket.generation + 1)
         if copies:
             self._require_all_members()
-            self._members.check_level(levels.GENERATIONS, "conversions of buckets with keys")
             own = replace(own, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
         self._buckets.convert(name, own)
         floor = source_of(self._buckets, name).floor

@@ -25,7 +25,6 @@ from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame, Identity
 from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
-from sadik.features.capabilities import Capabilities
 from sadik.features.events.expiry_checks import ExpiredRecord, ExpiryChecks
 from sadik.ids import NodeId, is_node_majority
 from sadik.kernels import digest
@@ -99,11 +98,10 @@ class Endings(Feature):
         peers: Peers,
         clock: Clock,
         checks: ExpiryChecks,
-        capabilities: Capabilities,
     ) -> None:
         self._batches, self._routing, self._peers = batches, routing, peers
         self._clock, self._checks = clock, checks
-        self.is_on, self._capabilities = False, capabilities
+        self.is_on = False
         self._linked: set[NodeId] = set()
         self._heard: set[NodeId] = set()
         self._returned_ns: int | None = None
@@ -168,7 +166,7 @@ class Endings(Feature):
         self._heard.discard(node)
 
     def _send(self, nodes: list[NodeId], events: list[EventId]) -> None:
-        if nodes and self._capabilities.keeps_message_order:
+        if nodes:
             payload = encode(AnnouncedEvents(events))
             for node in nodes:
                 self._peers.send(node, Kind.ANNOUNCED, 0, (payload,))
@@ -245,7 +243,7 @@ class Endings(Feature):
 
     def wait_for(self, ending: Ending) -> None:
         """Announce an ending later, unless another node does."""
-        if self._capabilities.keeps_message_order and self._is_open(ending):
+        if self._is_open(ending):
             self._waiting.append((self._clock.monotonic_ns(), ending))
 
     def _is_open(self, ending: Ending) -> bool:
@@ -280,5 +278,5 @@ class Endings(Feature):
             if (is_open := self._is_open(ending)) and not (is_due and self._has_majority(ending.bucket)):
                 break
             self._waiting_long.popleft()
-            if is_open and self._capabilities.keeps_message_order:
+            if is_open:
                 self.check(ending)

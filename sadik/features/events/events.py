@@ -79,7 +79,7 @@ class KeyEvents:
 
     def _on_settings(self) -> None:
         letters = frozenset(self._settings.get(SETTING).replace("A", _ALL))
-        self.classes = letters if letters & {"K", "E"} and not self._settings.is_suspended else frozenset()
+        self.classes = letters if letters & {"K", "E"} else frozenset()
         self.of_commands = not self.classes.isdisjoint("g$lshztmn")
         self.of_fast_writes = not self.classes.isdisjoint("g$shzn")
         self.endings.is_on = not self.classes.isdisjoint("xeh")

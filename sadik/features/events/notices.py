@@ -159,10 +159,6 @@ class ChangeNotices(Feature):
             keys.setdefault(name[start : key_bytes(name)], []).append(versions.fingerprint(digest, stored))
         self._send_all(ChangeNotice(bucket, keys, author=author))
 
-    def report_gaps(self) -> None:
-        """Tell all followers at the next tick that any key may have changed."""
-        self._gaps.update([(node, name) for name, nodes in self._followers.items() for node in nodes])
-
     def _send_all(self, notice: ChangeNotice) -> None:
         for node in self._followers.get(notice.bucket, ()):
             self._send(node, notice)

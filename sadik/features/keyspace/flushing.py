@@ -188,8 +188,6 @@ class BucketFlusher:
         if request.relay_to:
             return await self._endpoint.call(request.relay_to, replace(request, relay_to=None))
         store, name, stamp = self._store, request.bucket, request.stamp
-        if request.facts:
-            self._buckets.merge(request.facts)
         if request.holds:
             await self._pauses.hold_here(name, request.holder)
         elif request.holder:

@@ -87,16 +87,15 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
     its clients' writes. With neither, it reports its highest timestamp.
 
     Attributes:
-        facts: Facts of buckets in the format of gossip, which the node merges first. Only nodes
-            below level 5 send them.
-        holder: Identifies the flush. Earlier versions ignore this field and the following ones.
+        unused: Empty.
+        holder: Identifies the flush. Version 0.4.0 ignores this field and the following ones.
         holds: The hold begins.
         relay_to: The receiver passes the request on to this node.
     """
 
     bucket: bytes
     stamp: Unsigned = 0
-    facts: bytes = b""
+    unused: bytes = b""
     holder: str = ""
     holds: bool = False
     relay_to: NodeId | None = None

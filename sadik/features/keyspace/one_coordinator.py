@@ -19,7 +19,6 @@ import msgspec
 from sadik.errors import StorageError
 from sadik.kernels import digest
 from sadik.members.membership import Membership
-from sadik.node import levels
 from sadik.node.buckets.facts import Bucket
 from sadik.node.buckets.registry import BucketRegistry
 
@@ -41,9 +40,7 @@ class OneCoordinator:
         """Return True if a transaction on some keys must come after ``switch``."""
         if not bucket.is_undecided or _share_partition(bucket, keys, self._members.view.partition_bits):
             return False
-        if bucket.stops_writes or self._now_ns() < self._unable_until_ns:
-            return False
-        return self._members.has_level(levels.PAUSES)
+        return not bucket.stops_writes and self._now_ns() >= self._unable_until_ns
 
     def switch(self, name: bytes) -> None:
         """Give a bucket the property, unless it has a value of ``updates`` by now.

@@ -83,7 +83,7 @@ class WritePauses(Feature):
 
     @property
     def _drain_ms(self) -> int:
-        """The time in which all requests end. Loans last longest, for twice the time limit of a request."""
+        """The time in which all requests end. Guards last longest, for twice the request timeout."""
         return 3 * (self._timeout_ms + self._peers.limits.request_extra_ms)
 
     @property

@@ -19,10 +19,10 @@ from sadik.features.keyspace import pauses
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
+from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.view import View, order_by
-from sadik.node import levels
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
@@ -111,22 +111,9 @@ class BucketChanges:
             self._members.check_level(levels.HOMES, "buckets with a home")
         if properties.resolver and properties.resolver != known.properties.resolver:
             load_resolver(properties.resolver)
-            self._members.check_level(levels.RESOLVERS, "buckets with a resolver")
-        if properties.eviction:
-            self._members.check_level(levels.EVICTION_POLICIES, "other policies than allkeys-lru")
-        if properties.evict and not known.properties.evict:
-            self._members.check_level(levels.CACHES, "buckets with evict")
-        if properties.updates == "anywhere":
-            self._members.check_level(levels.FORWARDED_UPDATES, "updates anywhere")
-        elif properties.updates:
-            self._members.check_level(levels.PAUSES, f"buckets with updates={properties.updates}")
         converts = _needs_conversion(known.properties, properties)
         if converts:
-            self._check_conversion(
-                bucket,
-                "changes of consistent, together, tags or slots",
-                becomes_exact=bool(properties.consistent) and not known.is_exact,
-            )
+            self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
         changing = {one.bucket: one.after for one in layout.resized}
         if changing.get(bucket, properties.n) != properties.n:
             raise InvalidRequest(f"n of this bucket is becoming {changing[bucket]}: wait until that is done")
@@ -161,7 +148,7 @@ class BucketChanges:
                 zones = members.view.layout.zones
                 serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
                 await stack.enter_async_context(self._pauses.replicated(bucket.name, serving))
-            elif switches and len(members.view.site_names) > 1 and members.has_level(levels.PAUSES):
+            elif switches and len(members.view.site_names) > 1:
                 # A site that is being cut off must be able to switch, to keep serving.
                 with suppress(Unavailable):
                     await stack.enter_async_context(self._pauses.replicated(bucket.name, ()))
@@ -179,7 +166,7 @@ class BucketChanges:
             raise InvalidRequest(
                 f"n of this bucket is becoming {known.properties.n}: wait until that is done"
             )
-        self._check_conversion(bucket, "removals of buckets", removes=True)
+        self._check_conversion(bucket, removes=True)
         await self._conversions.run(bucket, None)
         return True
 
@@ -196,14 +183,9 @@ class BucketChanges:
         partition = _least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
-    def _check_conversion(
-        self, bucket: bytes, what: str, *, becomes_exact: bool = False, removes: bool = False
-    ) -> None:
+    def _check_conversion(self, bucket: bytes, *, becomes_exact: bool = False, removes: bool = False) -> None:
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
-        self._members.check_level(
-            levels.PAUSES, what, among=sorted(self._members.present() - self._members.absent())
-        )
         if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 

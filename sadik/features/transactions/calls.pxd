@@ -10,7 +10,7 @@ from sadik.features.collections.remote_copies cimport SentFingerprints
 
 @cython.final
 cdef class _CallsMessage:
-    cdef object node, kind, payload, done, number
+    cdef object node, payload, done, number
     cdef int64_t timeout_ms
 
 
@@ -29,5 +29,5 @@ cdef class CommandForwarder:
 @cython.final
 cdef class CallService:
     cdef Batches _batches
-    cdef public object run_command, run_calls, return_calls, run_write
+    cdef public object run_calls, return_calls
     cdef object _clock, _waking

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Annotated, Final, TypeAlias
@@ -19,7 +19,6 @@ import msgspec
 
 from sadik.comms.messages import DATA, Kind, Packed, decoded, encode
 from sadik.comms.peers import Answer, Peers
-from sadik.env.awaiting import result_of
 from sadik.env.clock import monotonic_ns
 from sadik.errors import Misrouted
 from sadik.features.collections.remote_copies import KeyFingerprint, SentFingerprints
@@ -40,27 +39,13 @@ _CALLS_MAX: Final = 512
 """The most messages with commands under way. Further ones wait, because calls to other nodes are limited."""
 
 
-class CallRequest(Packed, array_like=True, frozen=True):
-    """One command for the coordinator of its key by ``layout``. All versions know it, and answer in RESP.
-
-    ``options`` are those of the client's connection.
-    """
-
-    bucket: BucketName
-    protocol: Annotated[int, msgspec.Meta(ge=2, le=3)]
-    arguments: list[bytes]
-    timeout_ms: int
-    layout: int = 0
-    options: RequestOptions | None = None
-
-
 class CallOrigin(Packed, array_like=True, frozen=True):
     """The origin of forwarded commands, for invalidations and keyspace events.
 
     Attributes:
         client: The id of a connection that wants no invalidations for its own writes, or 0.
-        event: The commands are parts of another one, and this is the keyspace event of its SADIK.TAKE. If it
-            is empty, the parts have no events, and count as neither hits nor misses.
+        event: Empty if the commands are parts of another one. They then have no keyspace events, and count as
+            neither hits nor misses.
     """
 
     client: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -74,7 +59,7 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
         is_part: The commands are parts of other commands.
         is_monitored: The replies should bring the calls of scripts along.
         returns: How often a coordinator has returned these commands.
-        left_ms: The time until their deadline; 0 if they have none, and from earlier versions.
+        left_ms: The time until their deadline; 0 if they have none, and from version 0.4.0.
     """
 
     bucket: BucketName
@@ -92,14 +77,14 @@ class CallsRequest(Packed, array_like=True, frozen=True):
     """Commands for the coordinator of their keys by ``layout``. The reply has their values.
 
     Attributes:
-        is_grouped: A node of level 3 may run the commands side by side. Later nodes keep their order anyway.
+        unused: Always false.
         fingerprints: The sender's copies of the keys, if it is their replica.
-        tag: ``Routes.tag`` of the view in which the sender has read its copies; 0 from an earlier version.
+        tag: ``Routes.tag`` of the view in which the sender has read its copies.
     """
 
     clients: list[CallsOfClient]
     layout: int
-    is_grouped: bool
+    unused: bool
     fingerprints: tuple[KeyFingerprint, ...] = ()
     tag: int = 0
 
@@ -116,27 +101,17 @@ class WriteReply(Written, frozen=True):
     version: bytes = b""
 
 
-RunCommand: TypeAlias = Callable[[bytes, int, list[bytes], RequestOptions | None], Awaitable[bytes]]
-"""Takes a bucket, a RESP version, a command and the connection's options; returns the encoded reply."""
 RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentFingerprints | None, Answer], None]
 """Takes the commands of several clients, the sender's fingerprints, and a callback for the replies."""
-RunWrite: TypeAlias = Callable[[WriteRequest], Awaitable[bytes]]
-"""Takes a write, and returns its encoded ``WriteReply``."""
 
 
 class _CallsMessage:
-    """A message with commands. ``payload`` takes the layout's mark and the milliseconds that are left."""
+    """A message with commands. ``payload`` takes the layout's mark."""
 
     def __init__(
-        self,
-        node: NodeId,
-        kind: int,
-        payload: Callable[[int, int], bytes],
-        timeout_ms: int,
-        done: Answer,
-        number: int,
+        self, node: NodeId, payload: Callable[[int], bytes], timeout_ms: int, done: Answer, number: int
     ) -> None:
-        self.node, self.kind, self.payload = node, kind, payload
+        self.node, self.payload = node, payload
         self.timeout_ms, self.done, self.number = min(timeout_ms, TIMEOUT_MS_MAX), done, number
 
 
@@ -154,28 +129,6 @@ class CommandForwarder:
         self._number = count().__next__
         self._waiting: deque[_CallsMessage] = deque()
 
-    async def forward_command(
-        self,
-        node: NodeId,
-        bucket: bytes,
-        protocol: int,
-        arguments: Sequence[bytes],
-        timeout_ms: int,
-        options: RequestOptions | None = None,
-    ) -> bytes:
-        """Have a node of any version run one command, and return its reply in RESP.
-
-        Args:
-            options: The options of the client's connection.
-        Raises:
-            Unavailable: See ``Peers.call``. The error says whether the command may have been applied.
-        """
-
-        def payload(layout: int, left_ms: int) -> bytes:
-            return encode(CallRequest(bucket, protocol, list(arguments), left_ms, layout, options))
-
-        return await self._reply(node, Kind.CALL, payload, timeout_ms)
-
     def forward_calls(
         self,
         node: NodeId,
@@ -188,30 +141,15 @@ class CommandForwarder:
 
         Args:
             fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
-            done: Gets their packed replies, or an error of ``forward_command``. It is not called at once.
+            done: Gets their packed replies, or an error of ``Peers.call``. It is not called at once.
         """
         first, tag = self._batches.layout_mark, self._batches.tag
 
-        def payload(layout: int, left_ms: int) -> bytes:
+        def payload(layout: int) -> bytes:
             sent = tuple(fingerprints) if layout == first else ()
             return encode(CallsRequest(clients, layout, False, sent, tag))
 
-        self._send(_CallsMessage(node, Kind.CALLS, payload, timeout_ms, done, self._number()))
-
-    async def forward_write(self, node: NodeId, request: WriteRequest, timeout_ms: int) -> bytes:
-        """Have a node of any version run a write with a context. Raises like ``forward_command``."""
-
-        def payload(layout: int, left_ms: int) -> bytes:
-            return encode(msgspec.structs.replace(request, timeout_ms=left_ms, layout=layout))
-
-        return await self._reply(node, Kind.WRITE, payload, timeout_ms)
-
-    async def _reply(
-        self, node: NodeId, kind: int, payload: Callable[[int, int], bytes], timeout_ms: int
-    ) -> bytes:
-        return await result_of(
-            lambda done: self._send(_CallsMessage(node, kind, payload, timeout_ms, done, self._number()))
-        )
+        self._send(_CallsMessage(node, payload, timeout_ms, done, self._number()))
 
     def _send(self, message: _CallsMessage) -> None:
         self.under_way.add(message.number)
@@ -224,12 +162,11 @@ class CommandForwarder:
         self._attempt(message, monotonic_ns(self._clock) + message.timeout_ms * 1_000_000)
 
     def _attempt(self, message: _CallsMessage, deadline_ns: int) -> None:
-        node, kind, payload = message.node, message.kind, message.payload
         left_ms = max(-((monotonic_ns(self._clock) - deadline_ns) // 1_000_000), 1)
         done = partial(self._on_answer, message, deadline_ns)
         try:
-            request = payload(self._batches.layout_mark, left_ms)
-            self._peers.ask(node, kind, request, left_ms, done, DATA, 0)
+            request = message.payload(self._batches.layout_mark)
+            self._peers.ask(message.node, Kind.CALLS, request, left_ms, done, DATA, 0)
         except Exception as failure:  # noqa: BLE001  The sender of the message gets the error.
             asyncio.get_running_loop().call_soon(done, failure)
 
@@ -248,42 +185,20 @@ class CallService:
     """Decodes the commands that other nodes forward, and has them run.
 
     Args:
-        run_command, run_calls, run_write: Run the commands of CALL, CALLS and WRITE.
+        run_calls: Runs the commands of a message.
         return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
     """
 
     def __init__(
-        self,
-        batches: Batches,
-        peers: Peers,
-        waking: Waking,
-        *,
-        run_command: RunCommand,
-        run_calls: RunCalls,
-        return_calls: RunCalls,
-        run_write: RunWrite,
+        self, batches: Batches, peers: Peers, waking: Waking, *, run_calls: RunCalls, return_calls: RunCalls
     ) -> None:
         self._batches, self._clock, self._waking = batches, batches.health.clock, waking
-        self.run_command, self.run_write = run_command, run_write
         self.run_calls, self.return_calls = run_calls, return_calls
-        peers.serve(Kind.CALL, self._serve_call)
         peers.serve_later(Kind.CALLS, self._serve_calls)
-        peers.serve(Kind.WRITE, self._serve_write)
-
-    def _serve_call(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
-        request = decoded(payload, CallRequest)
-        self._batches.check_layout(peer, request.layout)
-        return self.run_command(request.bucket, request.protocol, request.arguments, request.options)
 
     def _serve_calls(self, peer: NodeId, payload: bytes, answer: Answer) -> None:
         request = decoded(payload, CallsRequest)
         self._batches.check_layout(peer, request.layout)
-        tag = request.tag or request.layout
-        sent = SentFingerprints(peer, tag, request.fingerprints) if request.fingerprints else None
+        sent = SentFingerprints(peer, request.tag, request.fingerprints) if request.fingerprints else None
         is_stale = monotonic_ns(self._clock) > self._batches.awake_until_ns and self._waking.is_stale(peer)
         (self.return_calls if is_stale else self.run_calls)(request.clients, sent, answer)
-
-    def _serve_write(self, peer: NodeId, payload: bytes) -> Awaitable[bytes]:
-        request = decoded(payload, WriteRequest)
-        self._batches.check_layout(peer, request.layout)
-        return self.run_write(request)

@@ -20,8 +20,8 @@ ANY_NODE: Final = 1
 """The command reads single records, which any node can ask R replicas for."""
 REPLICA: Final = 2
 """The command reads a whole collection, or writes without the old value."""
-LENDER: Final = 3
-"""The command reads a list, and must not see its lent elements."""
+LIST_READER: Final = 3
+"""The command may read a list. It runs at the list's coordinator, unless that costs a far hop or R is 1."""
 COORDINATOR: Final = 4
 """The command is an update: its write depends on the old value."""
 ONE_NODE: Final = 5
@@ -47,8 +47,8 @@ class Replication(Protocol):
     """Keeps the copies of some buckets in step.
 
     Attributes:
-        is_linearizable: Nothing may be handed out twice or be half isolated. So there are no loans and no
-            guards, a script sees only one partition, and a write may have a condition.
+        is_linearizable: Nothing may be handed out twice or be half isolated. So there are no guards, a
+            script sees only one partition, and a write may have a condition.
     """
 
     is_linearizable: bool
@@ -133,12 +133,8 @@ class Replication(Protocol):
             called.
         """
 
-    def mark(self, record: Record, is_marked: bool) -> str:
-        """A text that WATCH compares. It changes with each real change of a key.
-
-        Args:
-            is_marked: All nodes send WATCH to the key's coordinator, which keeps a mark for the key.
-        """
+    def mark(self, record: Record) -> str:
+        """A text that WATCH compares. It changes with each real change of a key."""
 
     async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
         """``mark`` at the node that decides on a key; None if a command must fetch it."""

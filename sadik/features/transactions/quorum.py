@@ -166,8 +166,8 @@ class QuorumReplication:
             fastest = transaction.copies.facts.get(record.digest)
             record.fastest = NodeId(fastest) if isinstance(fastest, str) else None
 
-    def mark(self, record: Record, is_marked: bool) -> str:
-        if is_marked and not record.is_foreign:
+    def mark(self, record: Record) -> str:
+        if not record.is_foreign:
             return f"{self._local.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
         if not record.exists:
             return ""
@@ -294,8 +294,8 @@ class QuorumReplication:
     ) -> Failures | None:
         records, bucket = transaction.changes(), transaction.bucket
         given, tell = None if options is DEFAULT else options, partial(_tell, done)
-        # A loan is no result yet. The command that takes the element writes it.
-        may_write_back = is_update and transaction.asks and not transaction.has_loans
+        # A guard is no result that a later read must see.
+        may_write_back = is_update and transaction.asks and not transaction.changes_guards
         if (
             may_write_back
             and self._sizes_for(bucket, options).needs_write_back(self._facts(bucket).n)

@@ -5,13 +5,13 @@ from sadik.node.buckets.facts cimport Bucket
 from sadik.node.coordinator.batches cimport Batches
 
 
-cdef int _ANY_NODE, _REPLICA, _LENDER, _COORDINATOR, _ONE_NODE
+cdef int _ANY_NODE, _REPLICA, _LIST_READER, _COORDINATOR, _ONE_NODE
 
 
 @cython.final
 cdef class BucketRoutes:
     cdef object properties, routes, name, r
-    cdef bint is_alone, is_far, is_checked
+    cdef bint is_alone, is_far
     cdef int shift, single_need
     cdef dict nodes
     cdef list waits, is_elsewhere, is_relayed

@@ -24,7 +24,7 @@ _CHANGING: Final = "the coordinator of the key is changing; nothing was done, tr
 # The compiled module keeps these numbers where no lookup is needed.
 _ANY_NODE: Final = interface.ANY_NODE
 _REPLICA: Final = interface.REPLICA
-_LENDER: Final = interface.LENDER
+_LIST_READER: Final = interface.LIST_READER
 _COORDINATOR: Final = interface.COORDINATOR
 _ONE_NODE: Final = interface.ONE_NODE
 
@@ -45,7 +45,7 @@ class BucketRoutes:
         view, scope, serving = routes.view, routes.of(bucket), routes.serving(bucket)
         self.bucket, self.properties, self.routes = bucket, bucket.properties, routes
         self.name, self.r = bucket.name, bucket.properties.r
-        self.is_alone, self.is_checked = view.alone, routes.is_checked
+        self.is_alone = view.alone
         self.is_far = serving is not None and serving.sites is None
         self.is_elsewhere: list[bool] = []
         self.is_relayed: list[bool] = []
@@ -86,13 +86,9 @@ class RouteCache:
         is_single = need >= known.single_need
         # A command is forwarded again only to the site that serves it, or if it is an update. It goes to an
         # earlier site or primary, or by a later view, so it never runs in a circle.
-        if (
-            known.is_alone
-            or need == _ANY_NODE
-            or (is_sent and not ((is_single or is_astray) and known.is_checked))
-        ):
+        if known.is_alone or need == _ANY_NODE or (is_sent and not (is_single or is_astray)):
             return None
-        if need == _LENDER and (known.is_far or (options.r or known.r) == 1):
+        if need == _LIST_READER and (known.is_far or (options.r or known.r) == 1):
             # These readers want no hop to another node, which may be far away.
             need = _REPLICA
         partition = _partition_of(known, key)

@@ -15,23 +15,22 @@ from sadik.features.collections.used cimport UsedElements
 
 cdef int _HASH, _LIST
 cdef Py_ssize_t _NAME_BYTES_MAX, _SIBLINGS_MAX
-cdef frozenset _NO_LOANS
 
 
 cdef class Transaction(RecordOwner):
     cdef public object store, now_ms, default_expiry_ms, on_key, on_progress, loaded
     cdef public RemoteCopies copies
-    cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, has_loans, is_guessed, is_one_group
+    cdef public bint asks, is_blind, has_read, is_dependent, is_fragile, changes_guards, is_guessed, is_one_group
     cdef public list unasked, used, log
     cdef public dict uncompared
     cdef public Py_ssize_t size, read_bytes_max, blanks, draws, hits, misses
-    cdef object _first_actor, _foreign_actor, _local, _loans, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
+    cdef object _first_actor, _foreign_actor, _local, _prepare, _get, _floor, _ticket, _name, _rule, _hasher
     cdef uint64_t _stamp, _stamp_limit, _step_stamp, _earliest
     cdef BatchStore _store
     cdef readonly CollectionCache index
     cdef Py_ssize_t _set_bytes_max, _siblings_max, _step
-    cdef bint _any_loans, _keeps_newest, _limits_siblings, _is_stored, _is_committed
-    cdef dict _keys, _elements, _shown, _lending
+    cdef bint _keeps_newest, _limits_siblings, _is_stored, _is_committed
+    cdef dict _keys, _elements, _shown, _guarded
     cdef list _records, _earlier
     cdef public Bucket bucket
     cdef KeysAhead _ahead
@@ -47,7 +46,6 @@ cdef class Transaction(RecordOwner):
     cdef UsedElements _elements_of(self, Record owner)
     @cython.locals(record=Record, readable=bint)
     cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bytes base)
-    cdef bint _is_lent(self, Record owner) except -1
     cdef _note_unconfirmed(self, Record record)
     cdef _check_failed(self, place)
     @cython.locals(elements=UsedElements)
@@ -65,7 +63,6 @@ cdef class Transaction(RecordOwner):
     @cython.locals(elements=UsedElements)
     cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
     cdef uint64_t _backdated(self, uint64_t known, uint64_t fresh) except? 0
-    cdef _loans_of(self, Record owner)
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1
     @cython.locals(record=Record, elements=UsedElements)
@@ -73,9 +70,7 @@ cdef class Transaction(RecordOwner):
     @cython.locals(record=Record)
     cdef bint _find_live(self, Record owner, UsedElements elements) except -1
     @cython.locals(elements=UsedElements)
-    cpdef lent(self, Record owner)
-    @cython.locals(record=Record, elements=UsedElements)
-    cdef _hide_lent(self, Record owner, positions)
+    cpdef bint is_guarded(self, Record owner) except -1
     @cython.locals(elements=UsedElements)
     cpdef bint is_found(self, Record owner) except -1
     cpdef Py_ssize_t begin_step(self) except -1
@@ -89,7 +84,7 @@ cdef class Transaction(RecordOwner):
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)
-    @cython.locals(record=Record, elements=UsedElements, at=Py_ssize_t, lending=dict, is_first=bint)
+    @cython.locals(record=Record, at=Py_ssize_t, is_first=bint)
     cpdef on_commit(self)
     @cython.locals(record=Record)
     cpdef release(self)

@@ -14,7 +14,7 @@ This module is compiled (``transaction.pxd``). Over 600 lines, because a compile
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -52,7 +52,6 @@ _NAME_BYTES_MAX: Final = NAME_BYTES_MAX
 _LONG_NAME: Final = (
     f"a bucket's name, a key and an element must be at most {NAME_BYTES_MAX - 4} bytes together"
 )
-_NO_LOANS: Final[frozenset[bytes]] = frozenset()
 
 
 class Transaction(RecordOwner):
@@ -80,7 +79,7 @@ class Transaction(RecordOwner):
         on_key: Called with each key before its use. It may raise to refuse the key.
         loaded: By digest, collections that were loaded for the present command. They may have left memory.
         is_one_group: All keys of the bucket can change in one commit.
-        has_loans: The commit begins or ends loans.
+        changes_guards: The commit takes or releases guards.
         is_guessed: A script has got a made-up reply, so the run only finds out what the next run needs.
         on_progress: Called between the parts of a long command in a script or an EXEC. It may raise.
         draws: The random numbers that the present step has drawn.
@@ -111,13 +110,12 @@ class Transaction(RecordOwner):
         # For each change, the argument of ``Record.restore`` that undoes it.
         self._earlier: list[bytes | None] = []
         self.size = self.blanks = self.draws = self.hits = self.misses = 0
-        self.is_blind = self.is_fragile = self.has_loans = self.is_guessed = self.is_one_group = False
+        self.is_blind = self.is_fragile = self.changes_guards = self.is_guessed = self.is_one_group = False
         self.has_read = self.is_dependent = False
         self.on_progress: Callable[[], None] | None = None
         self.on_key: Callable[[bytes], None] | None = None
         self.loaded: dict[bytes, kernel.CollectionIndex] | None = None
-        self._local, self._loans = local, local.loans
-        self._any_loans = not self._loans.is_empty
+        self._local = local
         self._prepare = prepare
         self._get = self._store.engine.get
         self.index = local.cache
@@ -141,7 +139,7 @@ class Transaction(RecordOwner):
         self._is_stored = self.bucket.stored
         # The changes to the node's own collections.
         self._shown: dict[Record, kernel.CollectionIndex] = {}
-        self._lending: dict[bytes, UsedElements] = {}
+        self._guarded: dict[bytes, bool] = {}
 
     # Records.
 
@@ -366,10 +364,6 @@ class Transaction(RecordOwner):
                 if record.changed:
                     elements.note_change(record)
             elements.shown = collection
-            if kind == _LIST and (self._is_lent(owner) or elements.lent):
-                self._hide_lent(owner, self.lent(owner))
-            elif kind == _LIST:
-                elements.seen_loans = _NO_LOANS
         if owner.changed and collection.floor < owner.bottom:
             # The transaction has ended elements by a stamp. Other clients must not see that yet.
             collection = elements.shown = collection.above(owner.bottom)
@@ -426,7 +420,7 @@ class Transaction(RecordOwner):
     def has_elements(self, owner: Record) -> bool:
         """Whether a collection has a live element. One is proof enough, so the rest need not be loaded."""
         elements = self._elements_of(owner)
-        if elements.shown is not None or elements.is_ended or self._is_lent(owner):
+        if elements.shown is not None or elements.is_ended:
             return len(self._show(owner)) > 0
         if elements.witness is not None and elements.witness.exists:
             return True
@@ -513,50 +507,19 @@ class Transaction(RecordOwner):
         stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms(), kind)
         return any(name is not None for name in stored)
 
-    # Loans. The lent elements of a list are hidden.
+    # Guards of watched keys.
 
-    def _loans_of(self, owner: Record) -> frozenset[bytes]:
-        return _NO_LOANS if self._loans.is_empty else frozenset(self._loans.of(owner.digest))
-
-    def _is_lent(self, owner: Record) -> bool:
-        return self._any_loans and bool(self._loans.of(owner.digest))
-
-    def lent(self, owner: Record) -> Collection[bytes]:
-        """The positions of a key that are lent, after the transaction's own changes."""
-        elements, known = self._elements_of(owner), self._loans_of(owner)
-        elements.seen_loans = known
-        if elements.lent or elements.returned:
-            return known.difference(elements.returned).union(elements.lent)
-        return known
-
-    def lend(self, owner: Record, positions: Sequence[bytes]) -> None:
-        """Begin loans at the commit. Raises ``Misrouted`` on a node that stops."""
-        if positions and self._loans.check_new is not None:
-            self._loans.check_new(owner.bucket, owner.key)
+    def is_guarded(self, owner: Record) -> bool:
+        """Whether a key has a guard, after the transaction's own changes."""
         elements = self._elements_of(owner)
-        elements.lent = [*elements.lent, *positions]
-        if positions:
-            self.has_loans, self._lending[owner.digest] = True, elements
-        if elements.shown is not None:
-            self._hide_lent(owner, positions)
+        elements.was_guarded = owner.digest in self._local.guards
+        return self._guarded.get(owner.digest, elements.was_guarded)
 
-    def end_loans(self, owner: Record, positions: Sequence[bytes]) -> None:
-        """End loans at the commit."""
-        elements = self._elements_of(owner)
-        elements.returned = [*elements.returned, *positions]
-        if elements.lent:
-            elements.lent = sorted(set(elements.lent).difference(positions))
-        self.has_loans, self._lending[owner.digest] = True, elements
-
-    def _hide_lent(self, owner: Record, positions: Collection[bytes]) -> None:
-        elements = owner.collection
-        for position in sorted(positions):
-            record = self._element(owner, _LIST, position)
-            if not record.stored:
-                continue
-            elements.unshown.pop(record, None)
-            if elements.shown.remove(record.digest) and elements.is_shared:
-                self._shown[record] = elements.shown
+    def set_guard(self, owner: Record, is_taken: bool) -> None:
+        """Take or release a key's guard at the commit. Taking raises ``Misrouted`` on a node that stops."""
+        if is_taken and self._local.guards.check_new is not None:
+            self._local.guards.check_new(owner.bucket, owner.key)
+        self.changes_guards, self._guarded[owner.digest] = True, is_taken
 
     # Steps.
 
@@ -675,25 +638,24 @@ class Transaction(RecordOwner):
         return True
 
     def _is_unchanged(self, owner: Record, elements: UsedElements) -> bool:
-        """True if the key's collection and loans have not changed since the transaction read them."""
+        """True if the key's collection and guard have not changed since the transaction read them."""
         if elements.seen is not None:
             cached = self.index.get(owner.digest)
             if cached is None or cached.collection is not elements.seen:
                 return False
             if cached.collection.fingerprint != elements.seen_fingerprint:
                 return False
-        return elements.seen_loans is None or elements.seen_loans == self._loans_of(owner)
+        return elements.was_guarded is None or elements.was_guarded == (owner.digest in self._local.guards)
 
     def changes(self) -> list[Record]:
         """The records to store."""
         return [record for record in self._records if record.changed] if self.log else []
 
     def on_commit(self) -> None:
-        """Begin and end the loans, because the changes are stored. A second call does nothing."""
-        lending, self._lending = self._lending, {}
-        for place, elements in lending.items():
-            self._loans.end(place, elements.returned)
-            self._loans.add(place, elements.lent)
+        """Take and release the guards, because the changes are stored. A second call does nothing."""
+        for place, is_taken in self._guarded.items():
+            (self._local.guards.take if is_taken else self._local.guards.release)(place)
+        self._guarded.clear()
         is_first, self._is_committed = not self._is_committed, True
         for at in range(len(self.log) if is_first else 0):
             # A member that was removed and added again looks unchanged in the commit.
@@ -705,7 +667,7 @@ class Transaction(RecordOwner):
         """Drop the records, which refer to each other. Large copies must not wait for the cycle collector."""
         for record in self._records:
             record.journal = record.collection = None
-        self._keys, self._elements, self._records, self._lending = {}, {}, [], {}
+        self._keys, self._elements, self._records, self._guarded = {}, {}, [], {}
         self.unasked, self.uncompared, self.used, self.log, self._earlier = [], {}, [], [], []
 
 

@@ -30,7 +30,6 @@ cdef class Table:
     cdef uint16_t* updaters         # (partitions,); NULL where any coordinator may update a key
     cdef Local* local               # (partitions,); NULL where a local quorum is a majority
     cdef Local* next_local
-    cdef bint forwards_updates, checks_updaters
     cdef Sites sites
 
     cdef int take_sites(self, source) except -1

@@ -113,9 +113,8 @@ class Table:
             all are in one.
         updaters: uint16, (partitions,): the coordinator of all operations of a client's batch on a key if
             clients act on the answer of one: an update, an ADD, a DELETE, or a MAKE of a set or sorted set.
-            0xffff holds the partition's updates back. None: ``coordinators``.
-        forwards_updates: All nodes know updates (``batch.UPDATES``).
-        checks_updaters: A forwarded update is held back unless this node is in ``updaters``.
+            0xffff holds the partition's updates back, and so does another node for a forwarded update.
+            None: ``coordinators``.
         local, next_local: uint16, (partitions, 2): a bit for each place whose reply counts for ``LOCAL``, and
             the replies needed. None: a majority of all replicas.
     Raises:
@@ -136,8 +135,6 @@ class Table:
         next_reachable: Buffer | None = None,
         sites: Buffer | None = None,
         updaters: Buffer | None = None,
-        forwards_updates: bool = True,
-        checks_updaters: bool = False,
         local: Buffer | None = None,
         next_local: Buffer | None = None,
     ) -> None:
@@ -146,7 +143,6 @@ class Table:
         if not -1 <= me < _NOBODY or not 0 <= nodes <= _NOBODY:
             raise ValueError("me must be a node's number or -1")
         self.n, self.next_n, self.me, self.nodes, self._partition_bits = n, next_n, me, nodes, partition_bits
-        self._forwards_updates, self._checks_updaters = forwards_updates, checks_updaters
         self._replicas = self._pairs(primaries, reachable, n)
         self._coordinators = [row[0] for row in self._rows(coordinators, 1)]
         self._updaters = [] if updaters is None else [row[0] for row in self._rows(updaters, 1)]
@@ -304,7 +300,7 @@ class Tally:
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
-                elif place != HERE and not (place == OTHER and table._forwards_updates):
+                elif place not in (HERE, OTHER):
                     # The handler repeats the whole command, so its later operations must not run either.
                     self._held.add(mark_of(batch.digest(i)))
                     batch.places[i], batch.status[i] = END, AGAIN
@@ -333,8 +329,7 @@ class Tally:
         updater = table._updaters[table._partition(digest)]
         if not self._is_forwarded:
             return updater == _NOBODY
-        is_wrong = updater == _NOBODY or (table._checks_updaters and updater != table.me)
-        return is_wrong and _is_update(self.batch, i)
+        return updater != table.me and _is_update(self.batch, i)
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:
         """Count the finished work of this node's replica, and list the requests for the other nodes.

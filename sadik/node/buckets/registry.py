@@ -118,7 +118,6 @@ class BucketRegistry:
         self.paused: dict[bytes, Bucket] = {}
         self.converted: dict[bytes, Bucket] = {}
         self.together: dict[bytes, Bucket] = {}
-        self.with_generation: dict[bytes, Bucket] = {}
         self.with_one: dict[bytes, Bucket] = {}
         self.unbatched: dict[bytes, Bucket] = {}
         self.caches: dict[bytes, Bucket] = {}
@@ -524,7 +523,6 @@ class BucketRegistry:
             self._kinds.add(bucket.properties)
         _set_indexed(self.converted, bucket, belongs=bucket.is_converted)
         _set_indexed(self.together, bucket, belongs=bool(properties.together))
-        _set_indexed(self.with_generation, bucket, belongs=bool(bucket.generation or bucket.staged.stamp))
         _set_indexed(self.with_one, bucket, belongs=properties.updates == "one")
         was_cache = bucket.name in self.caches
         _set_indexed(self.caches, bucket, belongs=bool(properties.evict))

@@ -18,7 +18,7 @@ cdef object _CLIENT, _ASKED
 cdef class Batches:
     cdef readonly QuorumTracker quorums
     cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
-    cdef readonly bint forwards_updates, is_alone, has_earlier
+    cdef readonly bint is_alone, has_earlier
     cdef public object on_behind
     cdef BatchStore _store
     cdef object _fallback, _instruments, _timeout_ms

@@ -91,7 +91,6 @@ class Batches:
         now_ns: Gives the monotonic time.
         quorums: Has the batches that wait for answers.
         updates: Reads keys from R replicas, and writes them then.
-        forwards_updates: All members take updates in a batch.
         on_behind: Called with a node whose request shows that it knows another layout than this node.
     """
 
@@ -116,7 +115,6 @@ class Batches:
         self.health = health
         self.now_ns = store.clock.monotonic_ns
         self.on_behind = on_behind
-        self.forwards_updates = False
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
         self._store = store
@@ -186,11 +184,6 @@ class Batches:
         # The properties of the bucket that was routed last, and the rules that follow from them.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
         self.quorums.on_routes(routes)
-
-    def on_level(self, forwards_updates: bool) -> None:
-        """Note whether all members take updates in a batch."""
-        if forwards_updates != self.forwards_updates:
-            self.forwards_updates, self._last_rules = forwards_updates, None
 
     def oldest_view(self) -> int:
         """The number of the oldest view by which a batch under way was routed, or of the current view."""
@@ -300,7 +293,7 @@ class Batches:
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
             if selector is not None and source == _CLIENT and not flight.are_updates:
-                for first, stop, chosen in selector.tables(flight, span, table, self.forwards_updates):
+                for first, stop, chosen in selector.tables(flight, span, table):
                     found |= flight.tally.route(
                         first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
                     )
@@ -327,7 +320,7 @@ class Batches:
         targets = self.view.targets(properties.n, bucket.name)
         now = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
         then = quorum_sizes_of(properties, options, (targets.also or targets).n)
-        rules = (self.routes.table(bucket, forwards_updates=self.forwards_updates), *now, then.w, then.pw)
+        rules = (self.routes.table(bucket), *now, then.w, then.pw)
         # Of two buckets with the same properties one may be changing its N, or its coordinators.
         if options is None and not (self.view.layout.resized or self.has_earlier):
             self._last_rules = properties, rules

@@ -63,7 +63,7 @@ class PolicySelector:
     # Ranking.
 
     def tables(
-        self, flight: Flight, span: BatchSpan, default: quorum.Table, forwards_updates: bool
+        self, flight: Flight, span: BatchSpan, default: quorum.Table
     ) -> Iterator[tuple[int, int, quorum.Table]]:
         """Split a span into ranges, and yield each with its table. Only runs without writes are ranked.
 
@@ -73,7 +73,7 @@ class PolicySelector:
         if not ranking:
             yield span.first, span.stop, default
             return
-        ranked = self._routes().table(span.bucket, forwards_updates=forwards_updates, ranking=ranking)
+        ranked = self._routes().table(span.bucket, ranking=ranking)
         is_write, first = flight.batch.kinds[: flight.batch.count].translate(_IS_WRITE), span.first
         for writes, runs in groupby(pairwise([0, *flight.stops]), lambda run: 1 in is_write[slice(*run)]):
             stop = min(max(end for _, end in runs), span.stop)

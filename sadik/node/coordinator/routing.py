@@ -209,8 +209,6 @@ class Routes:
             key only if it coordinates the key in all of them.
         avoided: The nodes that get reads and blind writes only if no other replica can.
         is_leaving: This node begins no updates, because it is about to be demoted.
-        is_checked: This node runs a forwarded update only if it is the coordinator. An earlier version would
-            not learn of a better choice.
         disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
         epochs: The epoch of each node (``node/takeover/messages.py``).
         tag: A number that is equal at two nodes if they have the same view.
@@ -224,7 +222,6 @@ class Routes:
     earlier: tuple[Choice, ...] = ()
     avoided: frozenset[NodeId] = frozenset()
     is_leaving: bool = False
-    is_checked: bool = False
     disagreeing: frozenset[NodeId] = frozenset()
     epochs: Mapping[NodeId, int] = field(default_factory=dict)
     tag: int = 0
@@ -381,19 +378,16 @@ class Routes:
             self._direct[key] = is_direct.tobytes() if intersects else b""
         return self._direct[key]
 
-    def table(
-        self, bucket: Bucket, *, forwards_updates: bool, ranking: tuple[NodeId, ...] = ()
-    ) -> quorum.Table:
+    def table(self, bucket: Bucket, *, ranking: tuple[NodeId, ...] = ()) -> quorum.Table:
         """The kernel's routing table for a bucket.
 
         Args:
-            forwards_updates: All nodes take updates in a batch.
             ranking: A policy's order of nodes. The table is then for reads only.
         """
         if (routes := self.of(bucket)) is not self:
-            return routes.table(bucket, forwards_updates=forwards_updates, ranking=ranking)
+            return routes.table(bucket, ranking=ranking)
         rules = self._rules(bucket)
-        key = rules, bucket.properties.r, bucket.properties.w, forwards_updates, ranking
+        key = rules, bucket.properties.r, bucket.properties.w, ranking
         if key not in self._tables:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
@@ -418,8 +412,6 @@ class Routes:
                 self.asked(bucket, also).tobytes() if also else None,
                 bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
                 updaters,
-                forwards_updates,
-                self.is_checked,
                 *[one.packed() for one in (serving.quorums if serving else ())],
             )
         return self._tables[key]

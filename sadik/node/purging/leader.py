@@ -28,11 +28,11 @@ from typing import Final
 from sadik.comms.endpoint import all_replies
 from sadik.errors import SadikError, Unavailable
 from sadik.ids import NodeId, stamp_at
+from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.proof_record import NO_PROOF, Proof
-from sadik.node import levels
 from sadik.node.background import BackgroundWorker
-from sadik.node.purging.messages import LEVEL, ProofReply, ProofRequest, ProofStep
+from sadik.node.purging.messages import ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.participant import ProofParticipant
 
 log = logging.getLogger("sadik.forgetting")
@@ -82,7 +82,8 @@ class ProofLeader(BackgroundWorker):
     async def _prove(self, nodes: list[NodeId]) -> None:
         """Make one proof after the other. Raises SadikError when something disturbs a member."""
         is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
-        self._members.check_level(levels.ABSENCES if is_partial else LEVEL, "proofs", among=nodes)
+        if is_partial:
+            self._members.check_level(levels.ABSENCES, "proofs", among=nodes)
         self._first = await self._ask(dict.fromkeys(nodes, ProofRequest(ProofStep.SUSPEND)))
         if len({cluster, *(reply.cluster for reply in self._first.values())}) > 1:
             raise Unavailable("the members have different layouts, members or links")

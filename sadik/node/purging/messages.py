@@ -12,8 +12,6 @@ from sadik.comms.messages import Packed, Unsigned
 from sadik.members.proof_record import NO_PROOF, Proof
 from sadik.node.data.items import Item
 
-LEVEL: Final = 7
-"""The feature level of proofs."""
 TIMEOUT_MS: Final = 10_000
 
 

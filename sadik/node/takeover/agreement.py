@@ -9,8 +9,7 @@
    unless the key has no conflict (``conflicts.py``). For an update that a passed-over node has begun, any
    change of the terms or of the broken links counts so.
 
-A node without a majority waits only for the nodes that it reaches, as a side of a split must. A cluster with
-a node of an earlier version does not wait at all, because that node tells no view.
+A node without a majority waits only for the nodes that it reaches, as a side of a split must.
 """
 
 from __future__ import annotations

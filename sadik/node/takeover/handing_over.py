@@ -23,10 +23,10 @@ from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.awaiting import until
-from sadik.errors import InvalidRequest, SadikError
+from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.members.membership import Membership
-from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.batches import Batches
 from sadik.node.hooks import Feature
 from sadik.node.takeover.service import Takeover
 
@@ -70,8 +70,6 @@ class HandOver:
             await feature.drain(self._step_ms)
         self._batches.health.note_stop()
         await until(lambda: self._takeover.is_passed_over or self._batches.is_alone, self._step_ms)
-        if self._takeover.has_earlier_version:
-            await self._members.tell_stop(self._step_ms)
 
     async def finish(self) -> None:
         """Wait until no request of another node needs this one."""
@@ -80,13 +78,7 @@ class HandOver:
 
     async def _sign_off(self, node: NodeId) -> None:
         with suppress(SadikError):
-            try:
-                await self._peers.call(node, Kind.STOPPING, b"", timeout_ms=self._finish_ms)
-            except InvalidRequest:
-                # An earlier version passes over a degraded node from its next tick on, and does not say when.
-                await asyncio.sleep(2 * TICK_MS / 1000)
-                batches, peers = self._batches, self._peers
-                await until(lambda: not (len(batches) or peers.statistics().serving), self._step_ms)
+            await self._peers.call(node, Kind.STOPPING, b"", timeout_ms=self._finish_ms)
 
     async def _on_stopping(self, node: NodeId, payload: bytes) -> bytes:
         self._members.note_stop(node)

@@ -37,7 +37,6 @@ class Situation(NamedTuple):
         is_behind: This node lacks data, or hints wait for it.
         is_refilling: This node has lost its data, and does not have all of it again yet.
         degraded: The linked nodes that take no writes, or stop.
-        is_mixed: A node of version 0.3 is up, which tells no view.
     """
 
     view: View
@@ -57,7 +56,6 @@ class Situation(NamedTuple):
     is_behind: bool
     is_refilling: bool
     degraded: frozenset[NodeId]
-    is_mixed: bool
 
 
 class Scope:
@@ -106,8 +104,7 @@ class Scope:
     def step(self, now: Situation) -> Change:
         """Demote silent nodes, step aside or return, and choose the coordinators."""
         members = self._members(now.view)
-        if not now.is_mixed:
-            self.heard = passing_over(self.heard, self._suspects(now, members))
+        self.heard = passing_over(self.heard, self._suspects(now, members))
         self._step_aside_or_return(now, members)
         before, terms = self.agreement.terms, self._terms(now)
         if terms != before:
@@ -117,7 +114,7 @@ class Scope:
     def confirm_if_agreed(self, now: Situation) -> None:
         """Let gained keys go on. A demoted node gets a moment, too, as it may coordinate some keys."""
         agreement = self.agreement
-        if agreement.earlier and not now.is_mixed:
+        if agreement.earlier:
             members = self._members(now.view)
             is_early = now.now_ns - self.changed_ns <= now.grace_ns
             if agreement.lagging(members) or (
@@ -152,7 +149,7 @@ class Scope:
         suspects = [one for one in up if one not in now.reached]
         # The links of a node that starts or wakes come and go one by one, while all other nodes are well.
         is_in, last = not self.is_passed_over, agreement.choice.view
-        reached = reached_by([agreement.told[one] for one in now.up] if down else ())
+        reached = reached_by([agreement.told[one] for one in now.up if one in agreement.told] if down else ())
         for node in down:
             was_up = node in last.nodes and last.up[last.nodes.index(node)]
             if (is_in and now.is_sure and was_up) or (now.up and node not in reached):
@@ -164,14 +161,12 @@ class Scope:
 
     def _choice(self, now: Situation, terms: Terms, members: Collection[NodeId]) -> Choice:
         view, told = now.view, self.agreement.told
-        if now.is_mixed:
-            return Choice(view, now.degraded, modes=now.modes)
         # Links come up one by one. The first may lead to a fallback, and that is no side of a split yet.
         waits = now.is_linking or self._may_demote(now.up, members)
         missing = [one for one in now.down if waits and one in members and not terms.is_passed_over(one)]
         passed_over = filter(terms.is_passed_over, [*now.up, self._me])
         # An overdue node counts, as it may still confirm updates.
-        peers = {peer: told[peer] for peer in now.up}
+        peers = {peer: told[peer] for peer in now.up if peer in told}
         reached = {self._me: tuple(now.reached)} if view.me >= 0 else {}
         reached |= {peer: one.reached for peer, one in peers.items()}
         topology = topology_of(reached, distances(now.down, peers.values(), len(view.nodes)), terms)

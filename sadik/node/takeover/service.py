@@ -155,14 +155,6 @@ class Takeover:
         """Return True if coordinators may have changed since a request arrived."""
         return any(begun_ns <= scope.changed_ns for scope in self._scopes)
 
-    @property
-    def has_earlier_version(self) -> bool:
-        """Whether a node is up that tells no view."""
-        view, told = self._view, self._agreement.told
-        return any(
-            up and one != self._me and one not in told for one, up in zip(view.nodes, view.up, strict=True)
-        )
-
     def reasons(self) -> dict[NodeId, str]:
         """The nodes of the layout that are passed over, each with the reason."""
         view, agreement, reasons = self._view, self._agreement, {}
@@ -330,7 +322,7 @@ class Takeover:
     def _step(self, is_told: bool) -> None:
         self._earlier.look()
         now, routes, changes = self._situation(), self._batches.routes, []
-        has_sites = len(now.view.site_names) > 1 and not now.is_mixed
+        has_sites = len(now.view.site_names) > 1
         self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
         for scope in self._scopes:
             before = scope.agreement.terms
@@ -351,7 +343,7 @@ class Takeover:
         self._publish(now)
         is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
-            if not now.is_mixed and (change is Change.DOUBT or is_ahead):
+            if change is Change.DOUBT or is_ahead:
                 self._doubt(scope, is_told)
         self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier.is_empty:
@@ -380,7 +372,6 @@ class Takeover:
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
             is_refilling=self._is_refilling,
             degraded=self._degraded(),
-            is_mixed=self.has_earlier_version,
         )
 
     def _is_last_primary(self, demoted: Collection[NodeId]) -> bool:
@@ -433,11 +424,9 @@ class Takeover:
         return [node for node, is_up in pairs if is_up == are_up and node != self._me]
 
     def _degraded(self) -> frozenset[NodeId]:
-        """The linked nodes that take no writes or stop. An earlier version says so by gossip."""
-        told = self._agreement.told
-        gossiped = self._health.member_health.degraded - told.keys()
-        own = [self._me] * self._is_degraded
-        return gossiped.union(own, [node for node, one in told.items() if one.is_degraded])
+        """The linked nodes that take no writes or stop."""
+        others = [node for node, one in self._agreement.told.items() if one.is_degraded]
+        return frozenset(others + [self._me] * self._is_degraded)
 
     @property
     def _own_reason(self) -> str:
@@ -446,7 +435,7 @@ class Takeover:
 
     @property
     def _is_degraded(self) -> bool:
-        """A stopping node ends its updates first, because an earlier version takes them over at once."""
+        """A stopping node counts as degraded once it has ended its updates and stepped aside."""
         return self._health.trouble is not None or (self._health.is_stopping and self.is_passed_over)
 
     # The effects.
@@ -495,7 +484,7 @@ class Takeover:
             if any(scope.is_passed_over for scope in self._scopes):
                 self.on_demoted()
             self.retry_held()
-        self._report_health(now.is_mixed)
+        self._report_health()
 
     def _routes_of(
         self, scope: Scope, now: Situation, degraded: frozenset[NodeId], site: Routes | None
@@ -511,10 +500,9 @@ class Takeover:
             agreement.earlier,
             (agreement.choice.passed_over - {self._me}) | degraded,
             scope.is_leaving,
-            not now.is_mixed,
-            frozenset() if now.is_mixed else agreement.disagreeing(),
+            agreement.disagreeing(),
             agreement.terms.epochs,
-            agreement.terms.layout if now.is_mixed else tag,
+            tag,
             frozenset(refilling),
             len({*map(node_of, unreached)}),
             site,
@@ -528,9 +516,9 @@ class Takeover:
         if self._batches.quorums.misrouted:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
-    def _report_health(self, is_mixed: bool) -> None:
+    def _report_health(self) -> None:
         agreement = self._agreement
-        demoted = trusted = frozenset() if is_mixed else agreement.choice.passed_over
+        demoted = trusted = agreement.choice.passed_over
         for node, told in agreement.told.items():
             if trusted and node not in self._overdue:
                 trusted = trusted.intersection((node, *told.reached))

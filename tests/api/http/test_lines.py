@@ -57,7 +57,6 @@ async def serving() -> AsyncIterator[Bucketful]:
         server = world.server
         lines = Lines(
             world.node.buckets,
-            world.node.capabilities,
             world.node.listing,
             server.values,
             server.run,

@@ -132,22 +132,6 @@ def test_node_of_a_version_without_publish_is_left_alone() -> None:
     run(story())
 
 
-def test_node_of_a_version_without_sharded_channels_gets_no_such_message() -> None:
-    async def story() -> None:
-        two, here, payloads = PeerPair(), Side(), list[bytes]()
-        here.pubsub.connect(two.a)
-        two.b.on_batch(Kind.PUBLISH, lambda batch: payloads.extend(bytes(one.payload) for _, one in batch))
-        await two.link()
-        await two.b.call(A, Kind.LISTEN, b"", timeout_ms=60_000)
-        here.pubsub.publish(b"c", b"sharded", b"0", is_sharded=True)
-        here.pubsub.publish(b"c", b"ordinary", b"0")
-        await until(lambda: bool(payloads))
-        assert b"ordinary" in payloads[0]
-        await end(two)
-
-    run(story())
-
-
 async def end(two: PeerPair) -> None:
     for peers in (two.a, two.b):
         await peers.stop()

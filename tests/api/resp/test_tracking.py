@@ -151,9 +151,6 @@ def test_a_node_that_may_have_missed_a_notice_invalidates_all(monkeypatch: pytes
                 patch.setattr(peers, "send", lambda *parts: parts[1] != Kind.CHANGED and send(*parts))
                 await nodes.caller("n2")("SET", "another", 1)
             assert await cache.drain(0.2) == [ALL]
-            await nodes.caller("n2").pipeline([["RPUSH", "l", "a"], ["SADIK.LEND", "l", "LEFT", 1]])
-            assert await cache("LLEN", "l") == 0
-            assert await cache.take() == [ALL]
 
     run(story())
 

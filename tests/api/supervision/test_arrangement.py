@@ -8,7 +8,6 @@ import pytest
 
 from sadik.api.supervision.arrangement import is_spare
 from sadik.ids import NodeId
-from sadik.members import gossip
 from sadik.members.bootstrap import away_ms, encode_alive
 from sadik.members.persistence import ALIVE
 from sadik.node.identity import stored_cluster_state
@@ -139,20 +138,6 @@ def test_the_change_waits_for_room_on_the_disk() -> None:
                 assert arrangement.waits.partition(",")[0] == waits
                 assert one.node("n1").members.state.layout.processes == {"n1": count}
                 assert await values(one) == ALL
-
-    run(story())
-
-
-def test_no_process_starts_beside_an_older_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gossip, "LEVEL", 2)
-
-    async def story() -> None:
-        async with cluster(2) as one:
-            arrangement = arrangement_of(one, "n1", 2)
-            for _ in range(60):
-                await step(one, "n1", arrangement)
-            assert arrangement.needed == {1}
-            assert arrangement.waits == "further processes need a newer version of Sadik on node n2"
 
     run(story())
 

@@ -7,7 +7,7 @@ import pytest
 from tests.api.resp_harness import decode
 from tests.api.resp_node import command
 from tests.api.typed_replies import blocked_client, compare, lines_of, needs_redis, replies, words
-from tests.commands.messages import ready, served
+from tests.commands.messages import served
 from tests.node.cluster import cluster, run
 
 LINES = """
@@ -43,7 +43,6 @@ def test_an_element_comes_once_whenever_a_node_dies(victim, after_ms):
     async def story():
         async with cluster(3) as one:
             clients, (key,) = {name: one.connect(name) for name in one.names}, one.keys_of(["n2"])
-            await ready(one)
             await clients["n3"].call(b"RPUSH", key, b"job")
             await clients["n3"].call(b"LLEN", key)
             one.delay = lambda: 0.01
@@ -107,24 +106,5 @@ def test_a_client_that_goes_during_its_pop_costs_no_element(line, write, read, l
             await one.pass_s(0.5)
             assert not any(b"q" in reply for reply in client.replies())
             assert decode(await one.connect(near).call(*words(read))) == left
-
-    run(story())
-
-
-def test_a_lent_element_goes_to_nobody_else_until_its_loan_ends():
-    async def story():
-        async with cluster(1) as one:
-            client = one.connect("n1")
-
-            async def ask(line):
-                return decode(await client.call(*words(line)))
-
-            await ask("rpush l a b c")
-            first, a, second, b = await ask("sadik.lend l left 2")
-            assert (a, b, await ask("lpop l 5"), await ask("lpop l")) == (b"a", b"b", [b"c"], None)
-            assert decode(await client.call(b"SADIK.TAKE", b"l", first, first, b"other")) == 1
-            assert await ask("blpop l 1") is None
-            assert await ask("blpop l 20") == [b"l", b"b"]
-            assert decode(await client.call(b"SADIK.TAKE", b"l", second)) == 0
 
     run(story())

@@ -15,7 +15,7 @@ from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.purging import leader
 from sadik.sim.cluster import entries_of
 from tests.api.resp_harness import SERVERS, Harness, Redis, decode, running_redis
-from tests.commands.nodes import BUCKETS, WAYS, Caller, Error, Nodes, parse, serving
+from tests.commands.nodes import BUCKETS, WAYS, Caller, Nodes, parse, serving
 from tests.commands.walk import FAR_S, Walk, comparable
 from tests.node.cluster import cluster, run
 
@@ -262,18 +262,3 @@ def test_stamps_that_are_ahead_keep_the_expiry_of_a_counter(bucket: str) -> None
             assert await call("EXISTS", "h") == 0
 
     run(story())
-
-
-def test_no_field_expires_while_a_node_has_an_earlier_version() -> None:
-    async def story() -> None:
-        async with serving(3, "plain") as nodes:
-            call = nodes.caller("n1")
-            await call("HSET", "h", "a", 1)
-            for line in ("HEXPIRE h 9 FIELDS 1 a", "HGETEX h EX 9 FIELDS 1 a", "HSETEX h EX 9 FIELDS 1 a 2"):
-                reply = await call(*line.split())
-                assert isinstance(reply, Error)
-                assert "fields that expire need a newer version" in reply.text
-            assert await call("HTTL", "h", "FIELDS", 1, "a") == [-1]
-
-    with patch("sadik.members.gossip.LEVEL", 7):
-        run(story())

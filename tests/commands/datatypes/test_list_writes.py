@@ -13,7 +13,7 @@ from sadik.errors import StorageFull
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK, bulk, command
 from tests.api.typed_replies import compare, lines_of, needs_redis, replies, words
-from tests.commands.messages import counted, ready
+from tests.commands.messages import counted
 from tests.node.cluster import cluster, run
 
 LINES = """
@@ -132,7 +132,6 @@ def test_a_pipeline_of_pops_is_one_message_and_one_commit():
     async def story():
         async with cluster(3) as one:
             clients, (key,) = [one.connect(name) for name in one.names], one.keys_of(["n2"])
-            await ready(one)
             await clients[0].call(b"RPUSH", key, *[b"v"] * 30)
             await clients[0].call(b"RPOP", key)
             found = counted(one)
@@ -200,18 +199,5 @@ def test_a_list_grows_beyond_the_cache_of_collections():
             assert pushed[-1] == b":19\r\n"
             assert await client.call(b"LTRIM", b"l", b"1", b"0") == OK
             assert await client.call(b"RPUSH", b"l", b"v") == b":1\r\n"
-
-    run(story())
-
-
-def test_no_list_is_made_beside_a_node_of_an_earlier_version():
-    async def story():
-        async with cluster(3) as one:
-            client, (key,), node = one.connect("n1"), one.keys_of(["n1"]), one.node("n1")
-            await ready(one)
-            node.members._gossip.levels["n2"], node.capabilities.takes_calls = 2, False
-            assert b"need a newer version of Sadik on node n2" in await client.call(b"RPUSH", key, b"a")
-            del node.members._gossip.levels["n2"]
-            assert await client.call(b"RPUSH", key, b"a") == b":1\r\n"
 
     run(story())

@@ -138,16 +138,3 @@ def test_push_that_has_not_reached_the_coordinator_stays(at: int) -> None:
             assert await call("LRANGE", "l", 0, -1) == ["first", "unseen"]
 
     run(story())
-
-
-def test_lent_element_comes_back() -> None:
-    async def story() -> None:
-        async with serving(1, "plain") as nodes:
-            call = nodes.caller("n1")
-            await call("RPUSH", "l", *VALUES)
-            await call("SADIK.LEND", "l", "LEFT", 1)
-            assert await call("LTRIM", "l", -1, -1) == OK
-            await nodes.pass_s(15)
-            assert await call("LRANGE", "l", 0, -1) == ["0", "39"]
-
-    run(story())

@@ -57,20 +57,19 @@ def test_steps_give_the_same_replies(redis, monkeypatch, nodes):
     compare(redis, [*lines_of(LINES), *lines_of("|".join(lines)), "rpush L x", "sort L"], nodes)
 
 
-def test_others_are_served_between_the_steps_and_lent_elements_stay_hidden(monkeypatch):
+def test_others_are_served_between_the_steps(monkeypatch):
     monkeypatch.setattr(sorting, "STEP", 3)
 
     async def story():
         async with serving(1, "plain") as nodes:
             busy, other = nodes.caller("n1"), nodes.caller("n1")
             await busy("RPUSH", "l", *range(100))
-            await busy("SADIK.LEND", "l", "LEFT", 10)
             await busy.send(["SORT", "l", "LIMIT", 0, 1])
             await asyncio.sleep(0)
             await other.send(["PING"])
             while not other.arrived():  # noqa: ASYNC110  It has no event.
                 await asyncio.sleep(0)
             assert not busy.arrived()
-            assert await busy.take() == [["10"]]
+            assert await busy.take() == [["0"]]
 
     run(story())

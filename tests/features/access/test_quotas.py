@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.errors import InvalidRequest, SadikError, TooManyRequests, Unavailable
+from sadik.errors import InvalidRequest, SadikError, TooManyRequests
 from sadik.features.access.quotas import Quotas, fair_share
 from sadik.features.access.users import Account
 from sadik.node.buckets.registry import BucketProperties
@@ -186,18 +186,6 @@ def test_a_user_holds_what_is_in_the_buckets_that_the_user_may_write() -> None:
             one.node("n1").users.put(Account("ann", 2, write=(b"ann-1",), bytes_max=100_000))
             await one.pass_s(3)
             assert not any(is_full(each, "ann", b"ann-1") for each in quotas)
-
-    run(story())
-
-
-def test_a_limit_waits_until_all_nodes_know_what_it_is() -> None:
-    async def story() -> None:
-        async with cluster(3, has_limits=True) as one:
-            quotas = quotas_of(one)
-            quotas[0].check_level()
-            one.node("n1").members._gossip.levels["n3"] = 0  # type: ignore[index]
-            with pytest.raises(Unavailable, match="limits need a newer version of Sadik on node n3"):
-                quotas[0].check_level()
 
     run(story())
 

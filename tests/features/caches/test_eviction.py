@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from sadik.errors import InvalidRequest, Unavailable
-from sadik.ids import NodeId
+from sadik.errors import InvalidRequest
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.backup.stories import disk_of, merged_of, restoring_at
@@ -236,16 +235,12 @@ def test_config_and_info_speak_of_the_bucket_of_the_connection() -> None:
     run(story())
 
 
-def test_evict_is_refused_for_exact_buckets_and_beside_older_nodes() -> None:
+def test_evict_is_refused_for_exact_buckets() -> None:
     async def story() -> None:
         async with cache_on(3) as cache:
             node = cache.one.node("n1")
             with pytest.raises(InvalidRequest, match="evict does not go with consistent"):
                 await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True, consistent=True))
-            assert node.members.level_needed() == 7
-            node.members._gossip.levels[NodeId("n2")] = 6
-            with pytest.raises(Unavailable, match="buckets with evict"):
-                await node.bucket_changes.set_properties(b"b", BucketProperties(evict=True))
 
     run(story())
 

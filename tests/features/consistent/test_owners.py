@@ -9,7 +9,7 @@ import pytest
 
 from sadik.features.consistent.owners import with_common_owners
 from tests.commands.nodes import done, serving
-from tests.features.consistent.stories import at_rest, bucket_at, counting, exact_cluster
+from tests.features.consistent.stories import bucket_at
 from tests.node.cluster import run
 
 
@@ -53,21 +53,5 @@ def test_a_pipeline_of_writes_on_any_keys_takes_one_round(width):
                     await done(nodes.caller("n1"), [["MGET", *keys] for keys in groups])
                     == [[name] * width] * 16
                 )
-
-    run(story())
-
-
-def test_owners_follow_the_layout_until_all_members_are_upgraded(monkeypatch):
-    async def story():
-        async with exact_cluster(3) as one:
-            with monkeypatch.context() as patch:
-                patch.setattr("sadik.node.levels.SHARED_LEADERS", 1000)
-                await one.pass_s(0.1)
-                await at_rest(one)
-                assert len(owners(one)) == 3
-            async with counting(one, one.names, [b"a", b"b", b"c", b"d"]) as errors:
-                await one.pass_s(6)
-            assert not errors
-            assert len(owners(one)) == 1
 
     run(story())

@@ -10,11 +10,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from sadik.env.listeners import Listeners
-from sadik.errors import InvalidRequest, Unavailable
+from sadik.errors import Unavailable
 from sadik.features.conversions.driver import Conversions
 from sadik.features.conversions.messages import Action, ConvertReply
 from sadik.features.keyspace.messages import PauseReply
-from sadik.node import levels
 from sadik.node.buckets.facts import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.room import Amount, Room, Usage
@@ -43,12 +42,7 @@ class Members:
     limits = SimpleNamespace(extra_ms=lambda trips: 0, extra_ns=lambda trips: 0)
 
     def __init__(self, *, has_records=True):
-        self.has_records, self.has_hints, self.level, self.is_stopped = (
-            has_records,
-            False,
-            levels.GENERATIONS,
-            False,
-        )
+        self.has_records, self.has_hints, self.is_stopped = has_records, False, False
         self.events, self.hooks, self.steps, self.timeouts, self.told, self.changed = [], {}, {}, {}, [], []
         self.present, self.up, self.copy_replies = {*NODES}, {*NODES[1:]}, []
         self.rooms = dict.fromkeys(NODES, Room("log", 0, 0, None))
@@ -64,7 +58,7 @@ class Members:
         self.buckets = self.store.buckets
         self.bucket = self.buckets.for_write(BUCKET)
         self.on_cancel = Listeners()
-        members = SimpleNamespace(view=self.view, present=lambda: self.present, check_level=self.check_level)
+        members = SimpleNamespace(view=self.view, present=lambda: self.present)
         members.has_level = lambda level: False
         self.driver = Conversions(members, self.store, self, self, self, self, self)
         self.buckets.on_change = self.driver.on_bucket
@@ -117,10 +111,6 @@ class Members:
 
     def is_up(self, node):
         return node in self.up
-
-    def check_level(self, level, what):
-        if self.level < level:
-            raise InvalidRequest("old version")
 
     def stop(self):
         self.is_stopped = True

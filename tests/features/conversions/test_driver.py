@@ -121,12 +121,7 @@ async def test_a_conversion_that_cannot_begin_pauses_nobody(monkeypatch):
 
 
 @in_virtual_time
-async def test_a_copy_needs_upgraded_nodes_and_a_settled_layout():
-    members = Members()
-    members.level -= 1
-    with pytest.raises(InvalidRequest, match="old version"):
-        await members.convert()
-    assert members.trace == "hold release"
+async def test_a_copy_needs_a_settled_layout():
     members = Members()
     members.view.layout.is_settled = False
     with pytest.raises(InvalidRequest, match="still moving"):

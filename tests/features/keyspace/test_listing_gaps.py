@@ -29,7 +29,6 @@ def lines_at(nodes, name):
     clock = nodes.lives[name].clock
     return Lines(
         server.node.buckets,
-        server.node.capabilities,
         server.node.listing,
         server.values,
         server.run,

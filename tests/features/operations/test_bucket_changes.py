@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from sadik.comms.messages import decoded, encode
 from sadik.errors import InvalidRequest, LimitReached, Unavailable
 from sadik.features.operations import bucket_changes
-from sadik.members.gossip import GossipMessage
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import at_rest, call, exact_cluster, records_at
@@ -98,25 +96,3 @@ def test_the_number_of_exact_buckets_is_limited(monkeypatch):
                 await one.node("n1").bucket_changes.set_properties(b"second", EXACT)
 
     run(story())
-
-
-@pytest.mark.parametrize("properties", [EXACT, BucketProperties(updates="anywhere"), BucketProperties(w=3)])
-def test_a_node_of_an_earlier_version_is_kept_out_while_it_cannot_read_a_bucket(properties, caplog):
-    async def story():
-        async with cluster(3) as one:
-            await one.node("n1").bucket_changes.set_properties(BUCKET, properties)
-            await one.pass_s(1)
-            one.crash("n3")
-            gossip = (await one.restart("n3", agreed=False)).members._gossip
-            message = gossip.message
-            gossip.message = lambda *given: encode(replace(decoded(message(*given), GossipMessage), level=2))
-            seen = set()
-            for _ in range(100):
-                await one.pass_s(0.02)
-                seen |= {one.sees("n1", "n3"), one.sees("n3", "n1")}
-            assert (True in seen) == (properties.w == 3)
-            one.crash("n3")
-            await one.restart("n3")
-
-    run(story())
-    assert ("node n3 needs a newer version of Sadik" in caplog.text) == (properties.w != 3)

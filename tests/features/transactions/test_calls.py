@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import msgspec
 import pytest
 
 from sadik.commands.values import Encoded, pack
 from sadik.comms.messages import Kind
-from sadik.errors import Misrouted, Unavailable
-from sadik.features.transactions.calls import CallRequest
+from sadik.env.awaiting import result_of
+from sadik.errors import InvalidRequest, Misrouted, Unavailable
+from sadik.features.transactions.calls import CallsOfClient, CallsRequest
 from tests.api.resp_node import bulk
 from tests.node.cluster import cluster, run
 
@@ -25,7 +27,6 @@ def test_a_read_goes_to_a_holder_and_stays_if_that_fails() -> None:
     async def story() -> None:
         async with cluster(5) as one:
             assert await one.connect("n1").call(b"SADD", b"k", b"m") == b":1\r\n"
-            await one.wait_until(lambda: all(one.node(name).capabilities.takes_calls for name in one.names))
             order = one.preference(b"k")
             one.call_service(order[0]).run_calls = fail
             assert await one.connect(order[4]).call(b"SMEMBERS", b"k") == b"*1\r\n" + bulk(b"m")
@@ -39,7 +40,6 @@ def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
     async def story() -> None:
         async with cluster(3) as one:
             (key,), client = one.keys_of(["n2"]), one.connect("n1")
-            await one.wait_until(lambda: one.node("n1").capabilities.takes_calls)
             one.call_service("n2").run_calls = lambda clients, sent, answer: answer(payload)
             reply = await client.call(b"EXPIRE", key, b"5")
             assert reply.startswith(b"-UNAVAILABLE ")
@@ -51,17 +51,17 @@ def test_a_wrong_answer_leaves_the_outcome_unknown(payload: bytes) -> None:
 def test_a_misrouted_attempt_is_repeated_while_a_tick_is_left() -> None:
     left, end_s = [], 0.0
 
-    def refuse(bucket, protocol, arguments, options):
+    def refuse(clients, sent, answer):
         left.append(round(1000 * (end_s - asyncio.get_running_loop().time())))
         raise Misrouted("not here")
 
     async def story() -> None:
         nonlocal end_s
         async with cluster(2) as one:
-            one.call_service("n2").run_command = refuse
+            one.call_service("n2").run_calls = refuse
             end_s = asyncio.get_running_loop().time() + 0.12
             with pytest.raises(Misrouted):
-                await one.node("n1").forwarder.forward_command("n2", b"0", 2, [b"GET", b"k"], 120)
+                await result_of(partial(one.node("n1").forwarder.forward_calls, "n2", [], 120, ()))
 
     run(story())
     assert left == [120, 70, 20]
@@ -97,19 +97,17 @@ WATCH k; MULTI; INCR k; HGET k f; EXEC; EVAL return(redis.call('GET',KEYS[1])) 1
 
 
 @pytest.mark.parametrize("protocol", [b"2", b"3"])
-def test_commands_for_earlier_versions_have_the_same_replies(protocol: bytes) -> None:
-    """Nodes of level 2 take single commands and answer in RESP. Those of level 3 run MULTI in parts."""
+def test_forwarded_commands_have_the_replies_of_a_single_node(protocol: bytes) -> None:
 
-    async def story(level: int) -> list[bytes]:
-        async with cluster(5) as one:
-            client, coordinator = one.connect("n1"), one.node("n1")
-            coordinator.members.has_level = lambda needed, told_only=False: needed <= level
+    async def story(nodes: int) -> list[bytes]:
+        async with cluster(nodes) as one:
+            client = one.connect("n1")
             await one.pass_s(1)
             await client.call(b"HELLO", protocol)
             lines = COMMANDS.strip().replace("\n", ";").split(";")
             return [await client.call(*words.encode().split()) for words in lines]
 
-    assert run(story(2)) == run(story(3)) == run(story(4))
+    assert run(story(5)) == run(story(1))
 
 
 def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
@@ -117,10 +115,24 @@ def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
         async with cluster(2) as one:
             one.server("n2")
             node, (key,) = one.node("n1"), one.keys_of(["n2"])
-            request = CallRequest(b"0", 2, [b"SET", key, b"v"], 1000, node.batches.view.layout.mark + 1)
+            clients = [CallsOfClient(b"0", 2, [[b"SET", key, b"v"]])]
+            request = CallsRequest(clients, node.batches.view.layout.mark + 1, False)
             with pytest.raises(Misrouted, match="does not know the newest layout"):
-                await node.peers.call("n2", Kind.CALL, msgspec.msgpack.encode(request), timeout_ms=1000)
+                await node.peers.call("n2", Kind.CALLS, msgspec.msgpack.encode(request), timeout_ms=1000)
             assert not one.holds("n2", key)
+
+    run(story())
+
+
+@pytest.mark.parametrize("kind", [32, Kind.WRITE])
+def test_the_messages_for_versions_before_0_4_are_refused(kind: int) -> None:
+    """Versions 0.4.0 and 0.5.0 send them while they know of such an old member."""
+
+    async def story() -> None:
+        async with cluster(2) as one:
+            one.server("n2")
+            with pytest.raises(InvalidRequest, match=f"no request of kind {kind}"):
+                await one.node("n1").peers.call("n2", kind, b"", timeout_ms=1000)
 
     run(story())
 

@@ -100,11 +100,11 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         before = state()
         change(transaction)
         queue = transaction.key(b"q")
-        transaction.lend(queue, [transaction.members(queue, typed.LIST).entries(0, 1)[0][0]])
-        assert len(transaction.members(queue, typed.LIST)) == 1
+        transaction.set_guard(queue, True)
+        assert transaction.is_guarded(queue)
         transaction.close()
         assert state() == before
-        assert not node.collections.loans.of(queue.digest)
+        assert queue.digest not in node.collections.guards
         assert transaction.is_valid()
 
     play(story)
@@ -120,7 +120,7 @@ def test_a_closed_run_has_left_no_trace(change: Callable[[Transaction], None]) -
         ("SET missing v", False),
         ("HSET h c 3", False),
         ("HDEL h a", False),
-        ("SADIK.LEND q LEFT 1", False),
+        ("SADIK.GUARD q TAKE", False),
         ("FLUSHDB", False),
     ],
 )
@@ -129,7 +129,7 @@ def test_a_run_is_valid_until_something_that_it_has_read_changes(meanwhile: str,
         transaction = one.begin("n1")
         transaction.key(b"missing").put(transaction.key(b"k").payload)
         assert fields(transaction) == FIELDS
-        transaction.members(transaction.key(b"q"), typed.LIST)
+        assert not transaction.is_guarded(transaction.key(b"q"))
         transaction.close()
         await call(one, meanwhile)
         assert transaction.is_valid() is is_valid

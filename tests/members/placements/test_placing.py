@@ -77,14 +77,14 @@ def test_a_placement_is_changed_by_a_plan_and_travels_with_the_layout():
     state.stage(LayoutChange.of_placement(TOKENS))
     state.stage(LayoutChange("join", "x", processes=2))
     other.merge(state.export())
-    assert other.other_placement == TOKENS
+    assert other.plan().after.placement == TOKENS
     assert other.plan().in_words() == "x joined; the placement is tokens with 4 vnodes"
     moving = other.committed(other.plan())
     assert Layout.decode(moving.encoded).placement == moving.by_node.placement == TOKENS
     assert Layout.from_document(moving.as_document()).placement == TOKENS
     assert moving.reverted().settled().placement == Placement()
     back = changed(moving.settled(), LayoutChange.of_placement(Placement()))
-    assert (back.encoded[1], LayoutState(back).other_placement) == (1, None)
+    assert (back.encoded[1], back.placement) == (1, Placement())
 
 
 def test_the_present_placement_takes_a_staged_one_back():
@@ -93,7 +93,7 @@ def test_the_present_placement_takes_a_staged_one_back():
         state.stage(LayoutChange.of_placement(Placement()))
     state.stage(LayoutChange.of_placement(TOKENS))
     state.stage(LayoutChange.of_placement(Placement()))
-    assert (state.staged, state.other_placement) == ((), None)
+    assert state.staged == ()
 
 
 @pytest.mark.parametrize(

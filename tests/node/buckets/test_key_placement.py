@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from sadik.errors import Unavailable
 from sadik.kernels import digest
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.registry import BucketProperties
@@ -111,17 +110,5 @@ def test_empty_bucket_is_switched_for_good(is_new: bool) -> None:
             await one.restart("n2")
             assert (has_slots(one, b"0"), has_slots(one, b"1")) == (not is_new, is_new)
             assert await one.connect("n2").call(b"EXISTS", *KEYS) == b":40\r\n"
-
-    run(story())
-
-
-def test_slots_wait_for_all_nodes_to_know_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sadik.members.gossip.LEVEL", 2)
-
-    async def story() -> None:
-        async with cluster(3) as one:
-            with pytest.raises(Unavailable, match="slots need a newer version of Sadik on node n2, n3"):
-                await one.node("n1").bucket_changes.set_properties(b"0", BucketProperties(slots=True))
-            assert not one.node("n1").buckets.get(b"0").properties.slots
 
     run(story())

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from sadik.kernels import versions
-from sadik.node import levels
 from sadik.node.buckets.facts import ConversionPhase
 from sadik.node.buckets.registry import BucketProperties
 from sadik.sim.testbed import Testbed, measure, steady
@@ -194,22 +193,6 @@ def test_wrong_property_is_refused(changes: dict[str, object], text: str) -> Non
         async with serving(1, "plain") as nodes:
             assert text in repr(await change(nodes, **changes))
             assert "resolver" not in await change(nodes)
-
-    run(story())
-
-
-def test_property_waits_for_all_nodes_to_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sadik.members.gossip.LEVEL", levels.RESOLVERS - 1)
-
-    async def story() -> None:
-        async with serving(3, "plain") as nodes:
-            refusal = repr(await change(nodes, resolver="cart"))
-            assert "buckets with a resolver need a newer version of Sadik on node n2, n3" in refusal
-            assert "resolver" not in await change(nodes, resolver="newest")
-            members = nodes.node("n1").members
-            assert members.level_needed() < levels.RESOLVERS
-            nodes.node("n1").buckets.set_properties(b"b", BucketProperties(resolver="cart"))
-            assert members.level_needed() == levels.RESOLVERS
 
     run(story())
 

@@ -104,7 +104,7 @@ def coordinator(others: Any, policy: Any = None) -> Batches:
         hints=hints,
         fallback=FallbackCoordinator(store, hints, hint_sync, entropy),
         instruments=CoordinatorInstruments(Registry(process=False)),
-        health=NodeHealth(ME, store, 500, MemberHealth(clock), lambda is_degraded: None),
+        health=NodeHealth(ME, store, 500, MemberHealth(clock)),
         on_behind=lambda node: None,
         replica_selection=policy,
     )

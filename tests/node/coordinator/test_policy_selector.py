@@ -57,7 +57,6 @@ class Rig:
         self.peers, self.timers, self.answered = Others(), [], []
         self.batches = coordinator(self.peers, policy)
         self.batches.on_routes(Routes(Choice(View(2, layout, ME, {*layout.names} - {*down}))))
-        self.batches.on_level(True)
 
     def call_later(self, delay_s, callback):
         timer = self.batches.now_ns() + round(delay_s * 1e9), callback

@@ -173,22 +173,6 @@ def test_an_update_runs_by_itself_if_the_view_changes_while_it_asks():
     run(story())
 
 
-def test_updates_reach_a_node_of_an_earlier_version_as_commands():
-    async def story():
-        async with cluster(3) as one:
-            first, second, _ = one.preference(KEY)
-            one.connect(first)
-            client, coordinator = one.connect(second), one.node(second)
-            forwarded = one.node(first).instruments.forwarded_in
-            await one.wait_until(lambda: coordinator.capabilities.takes_calls)
-            assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":1\r\n", 1)
-            coordinator.members.has_level = lambda level, told_only=False: False
-            await one.wait_until(lambda: not coordinator.capabilities.takes_calls)
-            assert (await client.call(b"APPEND", KEY, b"x"), forwarded.value) == (b":2\r\n", 1)
-
-    run(story())
-
-
 def test_updates_from_two_connections_on_one_coordinator_are_serial() -> None:
     """Nothing comes between the read of one APPEND and its write: none of them is lost."""
 

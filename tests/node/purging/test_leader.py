@@ -8,11 +8,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from sadik.errors import Unavailable
 from sadik.ids import stamp_at
 from sadik.members.proof_record import Proof
 from sadik.node.purging.leader import PAUSE_S, ProofLeader
-from sadik.node.purging.messages import LEVEL, ProofReply, ProofStep
+from sadik.node.purging.messages import ProofReply, ProofStep
 from tests.network import pass_ms, run
 
 MARGIN_MS = 500
@@ -25,7 +24,7 @@ class Members:
     """Two scripted members. ``changes`` alter the replies of n2 to one step."""
 
     def __init__(self, step=None, **changes):
-        self.me, self.level, self.step, self.changes = "n1", LEVEL, step, changes
+        self.me, self.step, self.changes = "n1", step, changes
         self.requests = {"n1": [], "n2": []}
         self.states = {
             "n1": ProofReply("", b"1", b"c", wall_ms=9000, rounds=3, hops=1, recorded=6, lost_ms=0),
@@ -39,10 +38,6 @@ class Members:
 
     def present(self):
         return {*self.states}
-
-    def check_level(self, level, what, among):
-        if self.level < level:
-            raise Unavailable("old version")
 
     async def ask_each(self, requests):
         for node, request in requests.items():
@@ -81,10 +76,9 @@ def test_a_proof_has_the_next_number_and_lies_behind_the_slowest_clock():
         assert last["FORGET"].epoch == state.epoch
 
 
-@pytest.mark.parametrize(("name", "value"), [("me", "n2"), ("level", LEVEL - 1)])
-def test_only_the_first_member_of_an_upgraded_cluster_leads(name, value):
+def test_only_the_first_member_leads():
     members = Members()
-    setattr(members, name, value)
+    members.me = "n2"
     assert members.lead(2) == []
 
 

@@ -263,15 +263,3 @@ def test_a_clock_that_goes_back_suspends_the_proof():
             assert max(life.node.store.proven for life in one.lives.values()) < now
 
     run(story())
-
-
-def test_no_proof_is_made_beside_a_node_of_an_earlier_version(monkeypatch):
-    monkeypatch.setattr("sadik.members.gossip.LEVEL", 6)
-
-    async def story():
-        async with proving() as one:
-            await one.pass_s(5)
-            assert one.node("n1").store.proven == 0
-            assert "newer version" in one.node("n1").proof_leader.waits
-
-    run(story())

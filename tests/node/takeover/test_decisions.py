@@ -38,7 +38,6 @@ class Scripted:
         self.view = view_of(nodes, down)
         self.routes, self.touched, self.peers = Routes(Choice(self.view)), TouchedKeys(), FakePeers()
         self.health = SimpleNamespace(reason="", trouble=None, is_stopping=False, degraded=frozenset())
-        self.health.member_health = SimpleNamespace(degraded=frozenset())
         self.health.on_change = Listeners()
         self.health.clocks_ms, self.fence, self.changes = list, 7, 8
         self.quorums = self.unanswered = self
@@ -346,23 +345,6 @@ async def test_replies_that_precede_the_news_of_a_demotion_count():
     node.peers.deliver = lambda: (setattr(update.tally, "waiting", 0), node.begin_update())
     node.hear("b", {"a": 3})
     assert [flight.held_runs for flight in node.flying] == [None, None]
-
-
-@in_virtual_time
-async def test_beside_an_earlier_version_only_degraded_nodes_lose_their_keys():
-    node = await healthy("abcd")
-    assert (node.routes.is_checked, node.routes.tag == 1) == (True, False)
-    node.peers.on_down("b", "restarts")
-    assert not node.routes.is_checked
-    node.health.member_health.degraded, node.overdue = frozenset("bc"), ["b"]
-    node.hear("d", is_degraded=True)
-    node.see(mark=2)
-    await node.tick()
-    assert (node.routes.choice.passed_over, node.routes.tag) == ({*"bd"}, 2)
-    assert not (node.demoted)
-    assert not (node.routes.earlier)
-    assert not (node.routes.disagreeing)
-    assert not (node.suspected)
 
 
 @in_virtual_time

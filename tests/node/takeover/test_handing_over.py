@@ -11,7 +11,7 @@ import pytest
 from sadik.comms.messages import Kind
 from tests.commands.nodes import OK, Caller, Error, Nodes, serving
 from tests.node.cluster import run
-from tests.node.drawing import STEPS, Step, alone, check_each_once, in_a_script
+from tests.node.drawing import STEPS, Step, alone, check_each_once
 
 _ELEMENTS = 3000
 
@@ -81,18 +81,6 @@ def test_write_that_needs_all_replicas_is_done_or_refused() -> None:
             errors = {one.text for one in replies if one != OK}
             assert errors
             assert all("nothing was done" in text for text in errors), errors
-
-    run(story())
-
-
-def test_earlier_version_gets_no_error() -> None:
-    async def story() -> None:
-        async with serving(3, "plain") as nodes:
-            for name in ("n2", "n3"):
-                del nodes.node(name).peers._served_kinds[Kind.STOPPING]
-            (key,) = nodes.keys_of(["n1"])
-            nodes.jitter(3)
-            check_each_once(await drawn_over_a_stop(nodes, in_a_script, key, ["n2", "n3"]))
 
     run(story())
 

@@ -24,7 +24,7 @@ NOT_DRAWN = {
     "flushall": "it flushes the databases 0 to 15, and the campaign's buckets have names",
     "move": "it writes to a second, numbered database, and a workload has one named bucket",
     **dict.fromkeys(
-        ("sadik.pop", "sadik.lend", "sadik.take", "sadik.place", "sadik.xplace", "sadik.guard", "sadik.exec"),
+        ("sadik.pop", "sadik.place", "sadik.xplace", "sadik.guard", "sadik.exec"),
         "internal: nodes send it as a step of a client's command",
     ),
 }

@@ -31,8 +31,6 @@ async def set_(call: Call) -> Reply:
     if len(changes) > _DOCUMENT_BYTES_MAX:
         raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
     properties = decode_properties(changes, node.buckets.properties(session.bucket))
-    if properties.requests_per_second or properties.bytes_max:
-        server_of(call).check_quotas()
     given = {"bucket": session.bucket.decode("latin-1"), **properties_document(properties)}
     with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: given):
         await node.bucket_changes.set_properties(session.bucket, properties)

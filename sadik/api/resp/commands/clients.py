@@ -158,7 +158,7 @@ async def kill(call: Call) -> Reply:
     is_short = len(arguments) == 1
     victims = _matching_sessions(call, [b"ADDR", *arguments, b"SKIPME", b"NO"] if is_short else arguments)
     _close(call, victims)
-    # Nodes of earlier versions count their ids from 1, and may have given the same id.
+    # An id or an address names one connection, so no other node needs to look for it.
     is_found = victims and (is_short or b"ID" in map(option_word, arguments[::2]))
     others = [] if is_found else other_members(call)
     replies = await server.ask(others, b"CLIENT", b"KILL", *([b"ADDR"] * is_short), *arguments)

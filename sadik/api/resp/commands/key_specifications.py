@@ -27,7 +27,7 @@ _USES: Final = {
         "RW access delete": "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop "
         "zmpop zpopmax zpopmin",
         "RW access update variable_flags": "bitfield set",
-        "RW delete": "delex hdel lrem ltrim sadik.take "
+        "RW delete": "delex hdel lrem ltrim "
         "xdel xtrim srem zrem zremrangebylex zremrangebyrank "
         "zremrangebyscore xautoclaim xgroup|delconsumer xgroup|destroy",
         "RW insert": "append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd xgroup|create "

@@ -110,19 +110,14 @@ async def numsub(call: Call, is_sharded: bool = False) -> Reply:
 
 
 async def numpat(call: Call) -> Reply:
-    """PUBSUB NUMPAT: how many patterns there are at all nodes that can be reached.
-
-    Nodes of earlier versions do not name their patterns, so such a pattern may count twice.
-    """
+    """PUBSUB NUMPAT: how many patterns there are at all nodes that can be reached."""
     found = set(server_of(call).pubsub.patterns)
     if call.session.from_node:
         return len(found)
     replies = await _ask_others(call, b"PUBSUB", b"PATTERNS")
     for patterns in _values(replies):
         found.update(patterns)
-    earlier = [node for node, reply in replies.items() if isinstance(reply, Failure)]
-    counts: list[int] = _values(await server_of(call).ask(earlier, b"PUBSUB", b"NUMPAT")) if earlier else []
-    return len(found) + sum(counts)
+    return len(found)
 
 
 def patterns(call: Call) -> Reply:

@@ -284,12 +284,10 @@ async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
     known = node.buckets.properties(bucket)
     if (wanted := bucket_settings(known) | changes) == bucket_settings(known):
         return
-    if bytes_max := int(wanted["maxmemory"]):
-        server_of(call).check_quotas()
     evict = wanted["maxmemory-policy"] != "noeviction"
     properties = msgspec.structs.replace(
         known,
-        bytes_max=bytes_max or None,
+        bytes_max=int(wanted["maxmemory"]) or None,
         evict=evict,
         eviction=wanted["maxmemory-policy"] if evict else None,
     )

@@ -31,8 +31,6 @@ def _tracker_of(call: Call) -> Tracker | None:
 async def tracking(call: Call) -> Reply:
     """CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     table, switch = server_of(call).tracking, option_word(call.arguments[2])
-    if switch == b"ON":
-        server_of(call).node.capabilities.check_notices("client caches")
     words: set[bytes] = set()
     prefixes: list[bytes] = []
     target = None

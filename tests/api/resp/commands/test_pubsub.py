@@ -218,29 +218,6 @@ def test_messages_wait_for_the_confirmation_while_a_node_is_silent() -> None:
     run(story())
 
 
-def test_a_node_that_does_not_name_its_patterns_counts_them() -> None:
-    """So do nodes of earlier versions, which are upgraded one after another."""
-
-    async def story() -> None:
-        async with cluster(3) as one:
-            await listening(one)
-            run_command = one.call_service("n3").run_command
-
-            async def earlier(bucket: bytes, protocol: int, arguments: list[bytes], *rest: object) -> bytes:
-                if arguments[:2] == [b"PUBSUB", b"PATTERNS"]:
-                    return b"-ERR unknown subcommand 'PATTERNS'. Try PUBSUB HELP.\r\n"
-                return await run_command(bucket, protocol, arguments, *rest)
-
-            one.call_service("n3").run_command = earlier
-            one.node("n1").members.has_level = lambda level, told_only=False: False
-            await one.pass_s(0.1)
-            for name, pattern in (("n2", b"a"), ("n2", b"b"), ("n3", b"c"), ("n3", b"d"), ("n3", b"e")):
-                await one.connect(name).call(b"PSUBSCRIBE", pattern)
-            assert await one.connect("n1").call(b"PUBSUB", b"NUMPAT") == b":5\r\n"
-
-    run(story())
-
-
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_sharded_channels_answer_as_in_redis(sadik: Harness, redis_7_2: Redis, protocol: int) -> None:
     sadik("HELLO", protocol)

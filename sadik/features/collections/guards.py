@@ -1,0 +1,42 @@
+"""The guards of watched keys (``commands/watching.py``).
+
+A guard exists only in the memory of the key's coordinator. It expires, because its holder may have died.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+
+class Guards:
+    """The guarded keys, by their digests.
+
+    Args:
+        now_ns: Gives the monotonic time.
+    Attributes:
+        length_ms: The time after which a new guard expires.
+        check_new: Takes a bucket and a key, and raises ``Misrouted`` if this node must not grant a guard.
+    """
+
+    def __init__(self, now_ns: Callable[[], int], length_ms: int) -> None:
+        self.length_ms = length_ms
+        self.check_new: Callable[[bytes, bytes], None] | None = None
+        self._now_ns = now_ns
+        self._ends_ns: dict[bytes, int] = {}
+
+    def __contains__(self, digest: bytes) -> bool:
+        return digest in self._ends_ns
+
+    def all(self) -> set[tuple[bytes, int]]:
+        """Return the present guards, each as a tuple that differs from that of any later guard."""
+        return set(self._ends_ns.items())
+
+    def take(self, digest: bytes) -> None:
+        self._ends_ns[digest] = self._now_ns() + self.length_ms * 1_000_000
+
+    def release(self, digest: bytes) -> None:
+        self._ends_ns.pop(digest, None)
+
+    def expire(self, now_ns: int) -> None:
+        if self._ends_ns:
+            self._ends_ns = {digest: end_ns for digest, end_ns in self._ends_ns.items() if end_ns > now_ns}
