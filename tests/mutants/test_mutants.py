@@ -19,7 +19,7 @@ from tests.mutants.mutant import Mutant, replaced
 
 ROOT = Path(__file__).resolve().parents[2]
 FAST = [one for one in MUTANTS if one.fast]
-FAST_SEEDS = 12
+FAST_SEEDS = 20
 CLAIMED = [one for one in MUTANTS if one.claims and not STORIES.intersection(one.claims)]
 TOLD = [one for one in MUTANTS if STORIES.intersection(one.claims)]
 SLOW = (
