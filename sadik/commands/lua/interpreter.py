@@ -186,8 +186,11 @@ class Interpreter:
         finally:
             self._host = self._host_call = None
         if self._failure is not None:
-            failure, self._failure = self._failure, None
-            raise failure
+            # A local variable would form a cycle with the traceback, which holds the script's data.
+            try:
+                raise self._failure
+            finally:
+                self._failure = None
         return (reply, False) if form == _AS_IS else (from_resp(reply), form == _ENDED)
 
     def overtime(self) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+import weakref
 from importlib import resources
 from types import SimpleNamespace
 from typing import Any
@@ -87,3 +88,19 @@ def test_endless_match_is_stopped() -> None:
         )
         assert failed
         assert "has run for longer than 20 ms" in reply.value
+
+
+def test_failed_script_frees_its_data_without_the_cycle_collector() -> None:
+    """The host holds the script's messages, and a node collects cycles rarely."""
+
+    class Host:
+        def call(self, protocol, words):
+            raise ZeroDivisionError
+
+    interpreter = Interpreter("7.0.15", 5000, 16 << 20, time.monotonic_ns)
+    assert interpreter.compile(b"name", b"return redis.call('ping')") is None
+    hosts = [Host()]
+    reference = weakref.ref(hosts[0])
+    with pytest.raises(ZeroDivisionError):
+        interpreter.run(b"name", [], [], hosts.pop(), protocol=2)
+    assert reference() is None
