@@ -420,8 +420,8 @@ cdef class Parser:
 
     cpdef str drop_fast(self):
         cdef Text end = self.window + self.end
-        cdef Text text, name
-        cdef Py_ssize_t count, length, name_length, i
+        cdef Text text, name = NULL
+        cdef Py_ssize_t count, length, name_length = 0, i
         cdef int row
         if self.ready or self.missing or self.position == self.end or self.window[self.position] != c'*':
             return ""
