@@ -8,19 +8,17 @@ PYTHON ?= $(if $(wildcard $(BIN)/python),$(BIN)/python,python3)
 VERSION := $(shell $(PYTHON) -c 'import sys; print("%d.%d" % sys.version_info[:2])')
 
 # Builds use the environment's own Cython: an isolated build would fetch another.
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+# Python compiles bytecode on demand, and most files of the packages are never imported.
+PIP := $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
 # Sadik itself and an extra's packages. Its kernels are built apart from that, at the same time.
 INSTALL := SADIK_BUILD=none $(PIP) --no-build-isolation -e
+BUILD_EXT := $(BIN)/python setup.py --quiet build_ext --inplace
 
-# A Python module with a .pxd beside it is compiled, too.
-DECLARED := $(shell find sadik -name '*.pxd')
-SOURCES := $(sort $(wildcard csrc/*/* $(DECLARED) $(DECLARED:.pxd=.py)))
 TOOLS := $(VENV)/.sadik-tools-$(VERSION)
 INSTALLED := $(VENV)/.sadik-installed-$(VERSION)
 TEST := $(VENV)/.sadik-test-$(VERSION)
 APPS := $(VENV)/.sadik-apps-$(VERSION)
 BENCH := $(VENV)/.sadik-bench-$(VERSION)
-BUILT := $(VENV)/.sadik-built-$(VERSION)
 
 # Tests start hundreds of processes: without bytecode on disk each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
@@ -36,43 +34,57 @@ BUILD_LOG := build/make.log
 DATA ?= sadik-data
 ARGS ?=
 TESTS ?=
-MINUTES ?= 10
+SEEDS ?=
+MINUTES ?= $(if $(SEEDS),,10)
 PYTEST_OPTIONS ?=
 
-.PHONY: help build kernels only-kernels tools apps run wheels test measure-tests check audit bench results debug test-all test-versions torture campaign mutants docs findings clean
+.PHONY: help build kernels compile-all compile-kernels tools apps run wheels test check audit bench results debug test-all test-versions torture campaign mutants docs findings clean
 .DEFAULT_GOAL := help
 
 help:
-	@echo 'make build    virtual environment in $(VENV), and all compiled code; instant when nothing has changed'
+	@echo 'make build    virtual environment in $(VENV), and all compiled code, as in a wheel; takes minutes'
+	@echo 'make kernels  the same with only the kernels compiled, which is enough for everything but speed'
 	@echo 'make run      a cluster of three nodes on this machine (DATA=directory, ARGS="--nodes 5 --sync always")'
 	@echo 'make wheels   wheels of Sadik and its dependencies in dist/wheels, for servers without a compiler (ARGS=directory)'
-	@echo 'make test     the quick tests of every component (TESTS="tests/api -k scan": these, quick or deep)'
-	@echo 'make test-all also comparisons with Redis, seeds, real processes, applications, and more generated examples'
+	@echo 'make test     a short suite that covers every component (TESTS="tests/api -k scan": these tests instead)'
+	@echo 'make test-all all tests on the full build: also comparisons with Redis, seeds, real processes and applications'
 	@echo 'make test-versions  build and test with the lowest declared versions, and with the newest Python (ARGS=lowest, ARGS=newest)'
-	@echo 'make measure-tests  choose the quick tests anew by their times; takes minutes (TESTS="some files": only these)'
 	@echo 'make check    ruff, mypy, and the rules of the tree'
 	@echo 'make audit    known holes of the packages that are installed here; asks pypi.org'
 	@echo 'make bench    the four hot paths, then micro benchmarks and what grows with the data (TESTS=benchmarks/hot_paths)'
 	@echo 'make results  the tables of benchmarks/RESULTS.md (ARGS=--help)'
 	@echo 'make debug    kernels with every check on, and their tests; make build goes back'
 	@echo 'make torture  the tests that take minutes each'
-	@echo 'make campaign the six laws, checked with new seeds on all cores (MINUTES=10, ARGS="--fail-fast")'
+	@echo 'make campaign the six laws, checked with new seeds on all cores (MINUTES=10 or SEEDS=2000, ARGS="--fail-fast")'
 	@echo 'make mutants  known bugs planted one at a time: what notices each, after how many seeds (ARGS="--mutant Z4 --jobs 2")'
 	@echo 'make docs     the parts of the manual that are made from code'
 	@echo 'make findings the studies of docs/study/findings.md, and its plots; takes minutes'
 	@echo 'make clean    forget everything built; data and $(VENV) stay'
 
-# Packages are fetched while the kernels compile.
+# Packages are fetched while the code compiles.
+TOGETHER = $(MAKE) --no-print-directory --silent --jobs=2
+
 build: $(TOOLS)
-	@$(MAKE) --no-print-directory --jobs=2 $(INSTALLED) $(BUILT)
+	@+$(TOGETHER) $(INSTALLED) compile-all
 
-# A node needs only the kernels. It runs the other modules as Python, and is slower then.
+# A node needs only the kernels. Without a current full build it runs the other modules as Python, more slowly.
 kernels: $(TOOLS)
-	@$(MAKE) --no-print-directory --jobs=2 $(INSTALLED) only-kernels
-	@echo 'Only the kernels are compiled. Run `make build` before you measure speed.'
+	@+$(TOGETHER) $(INSTALLED) compile-kernels
 
-only-kernels:
-	SADIK_BUILD=kernels $(BIN)/python setup.py --quiet build_ext --inplace
+# The kernels, and the packages for the tests and checks.
+tools: $(TOOLS)
+	@+$(TOGETHER) $(TEST) compile-kernels
+
+# The full build, and also Django, Celery and the other applications that deep tests run on Sadik.
+apps: $(TOOLS)
+	@+$(TOGETHER) $(APPS) compile-all
+
+# setup.py compiles only what has changed.
+compile-all:
+	$(BUILD_EXT)
+
+compile-kernels:
+	SADIK_BUILD=kernels $(BUILD_EXT)
 
 # An environment of another Python version is replaced; one of the right version is used as it is.
 $(TOOLS):
@@ -80,42 +92,27 @@ $(TOOLS):
 	@if [ "$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" != '$(VERSION)' ]; then \
 	    echo 'making $(VENV) with $(PYTHON) $(VERSION)'; $(PYTHON) -m venv --clear $(VENV); fi
 	@echo 'installing dependencies and building the kernels'
-	$(PIP) --no-compile 'setuptools>=77.0.3' 'Cython>=3.3.1'
+	$(PIP) 'setuptools>=77.0.3' 'Cython>=3.3.1'
 	@touch $@
 
 $(INSTALLED): pyproject.toml | $(TOOLS)
-	$(INSTALL) '.[lmdb,lua]' --no-compile
+	$(INSTALL) '.[lmdb,lua]'
 	@touch $@
-
-# setup.py compiles only modules that are older than their sources, or were last built with the debug checks.
-$(BUILT): setup.py $(SOURCES) | $(TOOLS)
-	$(BIN)/python setup.py --quiet build_ext --inplace
-	@echo $(SOURCES) >$@
-
-# File times do not show that a source has moved or gone, so the list of the last build is compared, too.
-ifneq ($(shell cat $(BUILT) 2>/dev/null),$(SOURCES))
-.PHONY: $(BUILT)
-endif
-
-# Sadik, and the packages for the tests and checks.
-tools: build $(TEST)
 
 $(TEST): pyproject.toml tests/constraints.txt | $(TOOLS)
+	@echo 'installing the test tools'
 	$(INSTALL) '.[test]' --constraint tests/constraints.txt
-	@touch $@
-
-# Also Django, Celery and the other applications that deep tests run on Sadik.
-apps: tools $(APPS)
+	@touch $@ $(INSTALLED)
 
 $(APPS): $(TEST)
+	@echo 'installing the applications'
 	$(INSTALL) '.[test,apps]' --constraint tests/constraints.txt
 	@touch $@
 
 # The build shows its progress. Its warnings and errors go to a log, whose end is shown after a failure.
-# Modules that were compiled once must stay up to date, because Python prefers them to their sources.
 run:
 	@mkdir -p $(dir $(BUILD_LOG))
-	@$(MAKE) --no-print-directory --silent $(if $(wildcard sadik/commands/*.so),build,kernels) 2>$(BUILD_LOG) || { tail -n 15 $(BUILD_LOG) >&2; \
+	@$(MAKE) --no-print-directory --silent kernels 2>$(BUILD_LOG) || { tail -n 15 $(BUILD_LOG) >&2; \
 	    echo 'the build failed; $(BUILD_LOG) has all its errors' >&2; exit 1; }
 	@exec $(BIN)/sadik demo --data $(DATA) $(ARGS)
 
@@ -125,12 +122,32 @@ wheels:
 # Each worker takes whole files, in the order that tests/conftest.py gives them.
 PARALLEL := -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 
+# The short suite: the tests in these files that are not marked `deep`. It has a line for each package of sadik/.
+SHORT_SUITE := \
+    tests/api/http/test_routes.py tests/api/resp/test_connection.py tests/api/resp/test_pubsub.py \
+    tests/backup/test_directory.py tests/backup/test_merging.py \
+    tests/causality \
+    tests/cli/test_options.py tests/cli/test_values.py \
+    tests/client/test_client.py \
+    tests/commands/datatypes/test_strings.py tests/commands/datatypes/test_counters.py tests/commands/lua/test_script_flags.py \
+    tests/comms/test_handshake.py tests/comms/test_mailbox.py tests/comms/test_peers.py \
+    tests/env/test_files.py \
+    tests/features/access/test_users.py tests/features/consistent/test_voting.py tests/features/transactions/test_transaction.py \
+    tests/hashing \
+    tests/kernels/test_merkle.py tests/kernels/test_ring.py tests/kernels/test_segment.py tests/kernels/test_vclock.py \
+    tests/members/test_gossip.py tests/members/test_layout.py \
+    tests/metrics \
+    tests/node/coordinator/test_get_and_put.py tests/node/repair/test_hints.py tests/node/test_embedded.py tests/papers \
+    tests/rdb/test_damage.py \
+    tests/sim/test_loop.py tests/sim/test_scenario.py \
+    tests/storage/test_log_engine.py tests/storage/test_compaction.py \
+    tests/study/test_catalogue.py tests/study/test_workloads.py \
+    tests/testing/test_suites.py \
+    tests/system/test_three_nodes.py tests/test_config.py
+
 # Named tests run in one process, so that a debugger works.
 test: tools
-	$(BIN)/python -m pytest -m 'not torture' $(PYTEST_OPTIONS) $(or $(TESTS),--quick $(PARALLEL))
-
-measure-tests: tools
-	$(BIN)/python -m tests.measuring $(TESTS)
+	@$(BIN)/python -m pytest $(PYTEST_OPTIONS) $(if $(TESTS),-m 'not torture' $(TESTS),$(PARALLEL) $(SHORT_SUITE))
 
 test-all: apps
 	$(BIN)/python -m pytest -m 'not torture' --hypothesis-profile deep --durations 60 $(PARALLEL) $(PYTEST_OPTIONS) $(TESTS)
@@ -143,7 +160,7 @@ check: tools
 	$(BIN)/ruff check .
 	$(BIN)/mypy & types=$$!; $(BIN)/python -m pytest $(PYTEST_OPTIONS) tests/test_tree.py; rules=$$?; wait $$types && exit $$rules
 
-audit: build
+audit: kernels
 	$(PIP) pip-audit
 	$(BIN)/python -m pip_audit --skip-editable
 
@@ -164,26 +181,25 @@ bench: build $(BENCH)
 	$(if $(TESTS),,$(MEASURE) benchmarks/hot_paths)
 	$(MEASURE) $(or $(TESTS),benchmarks/micro benchmarks/growth)
 
-results: tools $(BENCH)
+results: build tools $(BENCH)
 	PYTHONPATH=$(abspath $(LIBRARIES)) $(BIN)/python -m benchmarks.results $(ARGS)
 
 debug: $(TEST)
-	@rm -f $(BUILT)
-	SADIK_DEBUG=1 $(BIN)/python setup.py --quiet build_ext --inplace
+	SADIK_DEBUG=1 $(BUILD_EXT)
 	$(BIN)/python -m pytest $(or $(TESTS),tests/kernels) --timeout 600
 
 torture: apps
 	$(BIN)/python -m pytest -m torture --hypothesis-profile fresh --timeout 7200 $(TESTS)
 
 # CI runs the first seeds of the last clean campaign, so commit the file that names them.
-campaign: build
-	$(BIN)/sadik sim campaign --minutes $(MINUTES) --jobs $(shell getconf _NPROCESSORS_ONLN) \
-	    --passed tests/sim/laws/passed.json $(ARGS)
+campaign: kernels
+	$(BIN)/sadik sim campaign $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEEDS),--seeds $(SEEDS)) \
+	    --jobs $(shell getconf _NPROCESSORS_ONLN) $(if $(filter --only-%,$(ARGS)),,--passed tests/sim/laws/passed.json) $(ARGS)
 
 mutants: tools
 	$(BIN)/python -m tests.mutants $(ARGS)
 
-docs: build
+docs: kernels
 	$(BIN)/python -m docs.generated
 
 findings: tools
@@ -191,6 +207,6 @@ findings: tools
 
 clean:
 	rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .benchmarks
-	rm -f $(VENV)/.sadik-*
+	rm -f $(VENV)/.sadik-* .built-*
 	find sadik -name '*.so' -delete
 	find sadik tests benchmarks -name __pycache__ -prune -exec rm -rf {} +

@@ -1,32 +1,45 @@
 """Builds the kernels: every ``csrc/<folder>/<name>.pyx`` becomes ``sadik.kernels.native.<name>``.
 
 A Python module of ``sadik/`` that has a ``.pxd`` file beside it is compiled, too, under its own name.
+These modules use each other's C attributes, so either all of them are compiled or none.
 
 Environment:
     SADIK_DEBUG=1           every Cython and C check on, no optimisation (``make debug``)
-    SADIK_BUILD=ring,merkle only these kernels or modules; ``kernels`` for all kernels, ``none`` for nothing
+    SADIK_BUILD=ring,merkle only these kernels; ``kernels`` for all kernels, ``none`` for nothing.
+                            The name of a module selects all modules.
 """
 
+import filecmp
+import gc
+import json
 import os
 import re
+import runpy
+import shutil
+import subprocess
 import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, as_completed
+from functools import cache
 from pathlib import Path
 
+import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
-from setuptools.modified import newer
 
 DEBUG = os.environ.get("SADIK_DEBUG") == "1"
-ONLY = [name for name in os.environ.get("SADIK_BUILD", "").split(",") if name]
+ONLY = {name for name in os.environ.get("SADIK_BUILD", "").split(",") if name}
 JOBS = os.cpu_count() or 1
 SOURCES = Path("csrc")
 FOLDERS = sorted(str(path) for path in SOURCES.glob("*/"))
-HEADERS = {path.name: path for path in SOURCES.glob("*/*.h")}
-# A kernel whose classes others cimport has its .pxd beside its stub, as cimport follows packages.
+INCLUDES = {path.name: path for path in SOURCES.glob("*/*")}
+# A kernel whose classes others cimport has its .pxd in its package, because cimport follows packages.
 DECLARATIONS = Path("sadik/kernels/native")
 BUILD = Path("build/debug" if DEBUG else "build/cython")
+# Cython generates this module. It has the runtime code that each compiled module would otherwise repeat.
+RUNTIME, RUNTIME_NAME = Path("sadik/_cython_runtime.c"), "sadik._cython_runtime"
+# An import would also run the package's __init__.py.
+BuildRecord = runpy.run_path("sadik/sources.py")["BuildRecord"]
 
 # Checks are off only behind validation at each kernel's entry; the debug build turns them back on. All but
 # nonecheck: it refuses attributes of self in nogil methods. Arguments that may not be None say so.
@@ -55,9 +68,20 @@ MODULE_DIRECTIVES = {
 # Programs import these kernels, whose functions behave like those of Python.
 PUBLIC_KERNELS = ["digest", "merkle", "ring", "vclock", "versions"]
 BUILT_IN_FUNCTIONS = {"binding": False, "embedsignature": True, "embedsignature.format": "clinic"}
-# -fno-plt saves a jump in each call of the interpreter's library. The parameter tells GCC that Cython's error
-# checks never fail. Otherwise it expects a tenth of them to fail, and hardly optimises long functions.
-OPTIMISE = ["-O3", "-g0", "-DNDEBUG", "-fno-plt", "--param=builtin-expect-probability=100"]
+
+# -fno-plt saves a jump in each call of the interpreter's library.
+OPTIMISE = ["-g0", "-DNDEBUG", "-fno-plt"]
+OPTIMISE_GCC = [
+    # Cython's error checks never fail. GCC would expect a tenth to fail, and hardly optimise long functions.
+    "--param=builtin-expect-probability=100",
+    # The initialisation of a module is its longest function, and runs once.
+    '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',
+]
+# Modules mostly call the interpreter's library. They gain from the passes of -O2 that inline helpers and move
+# error handling out of the hot code. The other passes only lengthen the build.
+MODULE_LEVEL_GCC = ["-O1", "-finline-small-functions", "-freorder-blocks-algorithm=stc"]
+# These kernels are as fast at -O2 as at -O3, because they wait for memory, checksums, objects or the system.
+KERNELS_AT_O2 = ["frames", "mapping", "merkle", "segment"]
 DIAGNOSTICS = [
     # GCC 14 rejects these, so a build with any other compiler must fail on them too.
     "-Werror=incompatible-pointer-types",
@@ -66,92 +90,111 @@ DIAGNOSTICS = [
     # Cython's overflow checks pass the operands of a pointer subtraction as integers.
     "-Wno-int-conversion" if DEBUG else "-Werror=int-conversion",
     # Clang would warn about each option that only GCC has.
-    "-Wno-unused-command-line-argument",
     "-Wno-unknown-warning-option",
 ]
-# Cython's code for `X | None`, coroutines and async generators triggers these warnings without a fault.
-MODULE_DIAGNOSTICS = ["-Wno-array-bounds", "-Wno-maybe-uninitialized", "-Wno-unused-function"]
-COMPILE = (["-O0", "-g", "-UNDEBUG"] if DEBUG else OPTIMISE) + DIAGNOSTICS
-# As fast at -O2, which compiles sooner: memory, checksums, objects or the system hold them up.
-FAST_ENOUGH = [] if DEBUG else ["frames", "mapping", "merkle", "segment"]
+MODULE_FLAGS = [
+    # A fused multiplication would round differently from Python's.
+    "-ffp-contract=off",
+    # Cython's code for `X | None`, coroutines and async generators triggers these warnings without a fault.
+    *("-Wno-array-bounds", "-Wno-maybe-uninitialized", "-Wno-unused-function"),
+]
 
 KERNELS = sorted(SOURCES.glob("*/*.pyx"))
-MODULES = sorted(
-    path.with_suffix(".py") for path in Path("sadik").rglob("*.pxd") if path.parent != DECLARATIONS
-)
-if not KERNELS:
-    sys.exit(f"no kernels found in {SOURCES.resolve()}; a wheel without them would not run")
-if unknown := sorted(set(ONLY) - {path.stem for path in KERNELS + MODULES} - {"none", "kernels"}):
-    sys.exit(f"SADIK_BUILD names no such kernel: {', '.join(unknown)}")
-CHOSEN = (
-    KERNELS if ONLY == ["kernels"] else [path for path in KERNELS + MODULES if not ONLY or path.stem in ONLY]
-)
-
-# A debug kernel is newer than its sources, so setuptools would keep it. Its C file marks it as built last.
-MARKS = [Path("build/debug", path.with_suffix(".c")) for path in CHOSEN]
+MODULES = [
+    *sorted(path.with_suffix(".py") for path in Path("sadik").rglob("*.pxd") if path.parent != DECLARATIONS),
+    RUNTIME,
+]
 
 
-def directives_of(path):
-    if path in MODULES:
-        return MODULE_DIRECTIVES
-    return DIRECTIVES if path.stem in PUBLIC_KERNELS else {**DIRECTIVES, **BUILT_IN_FUNCTIONS}
+def chosen_sources():
+    """The kernels and modules that SADIK_BUILD selects."""
+    if not KERNELS:
+        sys.exit(f"no kernels found in {SOURCES.resolve()}; a wheel without them would not run")
+    if not ONLY:
+        return KERNELS + MODULES
+    modules = ONLY - {"none", "kernels", *(path.stem for path in KERNELS)}
+    if unknown := modules - {path.stem for path in MODULES}:
+        sys.exit(f"SADIK_BUILD names no such kernel: {', '.join(sorted(unknown))}")
+    return [path for path in KERNELS if ONLY & {"kernels", path.stem}] + (MODULES if modules else [])
 
 
-def extension_of(path):
-    if path.suffix == ".py":
-        # -O2 keeps the code for errors apart, so a turn loads less code. -O3 only takes longer to compile.
-        # A fused multiplication would round differently from Python's.
-        level = [] if DEBUG else ["-O2", "-ffp-contract=off"]
-        name = ".".join(path.with_suffix("").parts)
-        return Extension(name, [str(path)], extra_compile_args=COMPILE + MODULE_DIAGNOSTICS + level)
-    return Extension(
-        f"sadik.kernels.native.{path.stem}",
-        [str(path)],
-        include_dirs=FOLDERS,
-        extra_compile_args=[*COMPILE, "-O2"] if path.stem in FAST_ENOUGH else COMPILE,
-    )
+def name_of(path):
+    return f"sadik.kernels.native.{path.stem}" if path in KERNELS else ".".join(path.with_suffix("").parts)
 
 
-def with_included(paths):
-    """``paths`` and every header of csrc/ that they include: Cython lists only what it includes itself."""
-    found = [Path(path) for path in paths]
-    for path in found:  # which grows meanwhile
-        if path.suffix == ".h":
-            names = re.findall(r'^#include "(.+)"', path.read_text(), re.MULTILINE)
-            found += [HEADERS[name] for name in names if HEADERS[name] not in found]
-    return [str(path) for path in found]
+def flags_of(path, is_gcc):
+    always = DIAGNOSTICS if path in KERNELS else DIAGNOSTICS + MODULE_FLAGS
+    if DEBUG:
+        return [*always, "-O0", "-g", "-UNDEBUG"]
+    if path in KERNELS:
+        level = ["-O2" if path.stem in KERNELS_AT_O2 else "-O3"]
+    else:
+        level = MODULE_LEVEL_GCC if is_gcc else ["-O2"]
+    return always + level + OPTIMISE + (OPTIMISE_GCC if is_gcc else [])
 
 
-def declarations_of(path):
-    """The .pxd files in sadik/ on which a source depends.
+def cython_options_of(path):
+    if path in KERNELS:
+        return {
+            "compiler_directives": DIRECTIVES | ({} if path.stem in PUBLIC_KERNELS else BUILT_IN_FUNCTIONS)
+        }
+    return {
+        "compiler_directives": MODULE_DIRECTIVES,
+        "shared_utility_qualified_name": RUNTIME_NAME,
+        "shared_utility_features_disabled": ["MemoryView"],
+    }
 
-    Cython misses a kernel's own, which it expects in csrc/, and those of ``from package cimport a, b``.
+
+@cache
+def includes_of(path):
+    """The files of this tree that a file cimports or includes directly."""
+    text = path.read_text()
+    names = re.findall(r'(?:include|extern from) "(.+?)"', text)
+    for package, members in re.findall(r"^(?:from (\S+) )?cimport (\([^)]*|.*)", text, re.MULTILINE):
+        modules = [package, *(f"{package}.{member}" for member in re.findall(r"[\w.]+", members))]
+        names += [module.lstrip(".").replace(".", "/") + ".pxd" for module in modules]
+    return [found for name in names if (found := INCLUDES.get(name, Path(name))).exists()]
+
+
+def inputs_of(path):
+    """All files from which an extension is built.
+
+    Cython's own list lacks a kernel's .pxd, nested headers, and the modules of ``from package cimport a, b``.
     """
-    own = DECLARATIONS / f"{path.stem}.pxd" if path.suffix == ".pyx" else path.with_suffix(".pxd")
-    found = [own] if own.exists() else []
-    for declared in found:  # which grows meanwhile
-        for module, names in re.findall(r"^from (sadik\S*) cimport (.+)", declared.read_text(), re.MULTILINE):
-            place = Path(*module.split("."))
-            for one in (place, *(place / name for name in re.findall(r"\w+", names))):
-                if (one := one.with_suffix(".pxd")).exists() and one not in found:
-                    found.append(one)
+    declared = DECLARATIONS / f"{path.stem}.pxd" if path in KERNELS else path.with_suffix(".pxd")
+    found = [source for source in (path, declared) if source.exists()]
+    for source in found:  # which grows meanwhile
+        found += sorted({*includes_of(source)} - {*found})
     return found
 
 
-def remove_stale_modules(root):
-    """Delete the compiled files under ``root`` that no source builds any more.
+def translate(path):
+    """Run Cython in a worker process, and return the name of the C file."""
+    # Syntax trees live long, so the default threshold would scan them again and again.
+    gc.set_threshold(100_000)
+    (translated,) = cythonize(
+        [Extension(name_of(path), [str(path)])],
+        build_dir=str(BUILD),
+        include_path=[*FOLDERS, "."],
+        force=True,
+        quiet=True,
+        **cython_options_of(path),
+    )
+    return translated.sources[0]
 
-    Python would still import such a file, and would prefer it to a .py file of the same name.
-    """
-    names = {extension_of(path).name for path in KERNELS + MODULES}
+
+def remove_extensions(root, kept):
+    """Delete the compiled files under ``root``, except those of the sources ``kept``."""
+    names = {name_of(path) for path in kept}
     for path in sorted(Path(root, "sadik").rglob("*.so")):
         if ".".join([*path.parent.relative_to(root).parts, path.name.partition(".")[0]]) not in names:
             path.unlink()
 
 
-def wait_with_progress(step, futures):
-    """Wait for all jobs of a step, and count them. A terminal shows each job, and a log every tenth."""
+def run_with_progress(step, pool, function, items):
+    """Map ``items`` in a pool, and count the finished jobs. A terminal shows each, and a log every tenth."""
     on_terminal = sys.stdout.isatty()
+    futures = [pool.submit(function, item) for item in items]
     try:
         for done, future in enumerate(as_completed(futures), 1):
             future.result()
@@ -161,61 +204,98 @@ def wait_with_progress(step, futures):
                 print(f"{step}: {done} of {len(futures)} modules", end=end, flush=True)
     finally:
         # After an error or Ctrl-C the pool would otherwise run all remaining jobs.
-        for future in futures:
-            future.cancel()
+        pool.shutdown(cancel_futures=True)
+    return [future.result() for future in futures]
+
+
+class Target(Extension):
+    """A kernel or a compiled module."""
+
+    def __init__(self, path):
+        super().__init__(name_of(path), [] if path == RUNTIME else [str(path)], include_dirs=FOLDERS)
+        self.path = path
 
 
 class BuildKernels(build_ext):
-    """Translates the changed sources to C, and then compiles them. Both steps use all cores."""
+    """Translates the changed sources to C, and then compiles them. Both steps use all cores.
 
-    def finalize_options(self):
-        super().finalize_options()
-        self.parallel = self.parallel or JOBS
-        self.force = self.force or DEBUG or any(mark.exists() for mark in MARKS)
+    A target is rebuilt when the content of its inputs or its options change. File times would miss a restored
+    older file, and would rebuild everything that Git has touched.
+    """
 
     def run(self):
-        remove_stale_modules(self.build_lib)
+        record = BuildRecord(".")
+        # The checksums are taken first, so that an edit during the build counts as a change.
+        self.inputs = {target.path: record.fingerprints(inputs_of(target.path)) for target in self.extensions}
         if self.inplace:
-            remove_stale_modules(".")
+            remove_extensions(".", kept=KERNELS + MODULES)
+        else:
+            # A wheel gets every file of this directory, also those of earlier builds.
+            remove_extensions(self.build_lib, kept=self.inputs)
         super().run()
+        if self.inplace:
+            self.update_record(record)
+
+    def update_record(self, record):
+        """Tell ``import sadik`` from which sources the files in this checkout were compiled."""
+        units = {name_of(path): inputs for path, inputs in self.inputs.items() if path in KERNELS}
+        if RUNTIME in self.inputs:
+            units[record.MODULES] = record.fingerprints(
+                self.get_ext_filename(name_of(path)) for path in MODULES
+            )
+            for path in MODULES:
+                units[record.MODULES] |= self.inputs[path]
+        record.update(units)
+        if not record.has_modules():
+            print("Only the kernels are compiled. Run `make build` before you measure speed.")
 
     def build_extensions(self):
-        self.translate()
+        is_gcc = self.is_gcc()
+        for target in self.extensions:
+            target.extra_compile_args = flags_of(target.path, is_gcc)
+        stale = [target for target in self.extensions if self.force or not self.is_current(target)]
+        if not stale:
+            return
+        jobs = min(self.parallel or JOBS, len(stale))
+        paths = [target.path for target in stale]
+        c_files = run_with_progress("translating to C", ProcessPoolExecutor(jobs), translate, paths)
+        for target, c_file in zip(stale, c_files, strict=True):
+            target.sources = [c_file]
         # The largest files go first, so that all cores finish at about the same time.
-        by_size = sorted(self.extensions, key=lambda one: os.path.getsize(one.sources[0]), reverse=True)
-        with ThreadPoolExecutor(self.parallel) as pool:
-            wait_with_progress("compiling", [pool.submit(self.build_extension, one) for one in by_size])
-        if not DEBUG:
-            for mark in MARKS:
-                mark.unlink(missing_ok=True)
+        stale.sort(key=lambda target: os.path.getsize(target.sources[0]), reverse=True)
+        run_with_progress("compiling", ThreadPoolExecutor(jobs), self.compile, stale)
 
-    def translate(self):
-        """Run Cython. At import it would also delay the metadata and the source distribution."""
-        for path in CHOSEN:
-            translated = BUILD / path.with_suffix(".c")
-            if any(newer(declared, translated) for declared in declarations_of(path)):
-                translated.unlink(missing_ok=True)
-        futures = {}
-        with ProcessPoolExecutor(min(self.parallel, len(CHOSEN))) as pool:
-            for path in CHOSEN:
-                extension = extension_of(path)
-                futures[extension.name] = pool.submit(
-                    cythonize,
-                    [extension],
-                    compiler_directives=directives_of(path),
-                    build_dir=str(BUILD),
-                    include_path=[*FOLDERS, "."],
-                    # Only kernels have other directives in a debug build.
-                    force=DEBUG and path in KERNELS,
-                    quiet=True,
-                )
-            wait_with_progress("translating to C", list(futures.values()))
-        for extension in self.extensions:
-            (translated,) = futures[extension.name].result()
-            extension.sources = translated.sources
-            extension.depends = with_included(translated.depends)
+    def is_gcc(self):
+        command = [*self.compiler.compiler_so, "-dM", "-E", "-x", "c", os.devnull]
+        if not shutil.which(command[0]):
+            sys.exit(f"the C compiler {command[0]} is not installed; on Debian: apt install gcc python3-dev")
+        macros = subprocess.run(command, capture_output=True, text=True).stdout
+        return "__GNUC__" in macros and "__clang__" not in macros
+
+    def compile(self, target):
+        Path(self.get_ext_fullpath(target.name)).unlink(missing_ok=True)
+        self.build_extension(target)
+        self.stamp_file(target).write_text(self.stamp(target))
+
+    def is_current(self, target):
+        return self.stamp_file(target).exists() and self.stamp_file(target).read_text() == self.stamp(target)
+
+    def stamp_file(self, target):
+        return Path(self.build_temp, f"{target.name}.json")
+
+    def stamp(self, target):
+        """The options, inputs and output of a target, as text."""
+        options = [Cython.__version__, cython_options_of(target.path), target.extra_compile_args]
+        output = BuildRecord(".").fingerprints([self.get_ext_fullpath(target.name)])
+        return json.dumps([options, self.inputs[target.path], output])
+
+    def copy_file(self, infile, outfile, *arguments, **options):
+        """Copy a changed extension into the checkout. A running node keeps the file that it has mapped."""
+        if not (os.path.exists(outfile) and filecmp.cmp(infile, outfile)):
+            Path(outfile).unlink(missing_ok=True)
+            shutil.copy2(infile, outfile)
 
 
 # Processes that translate kernels import this file again where they are not forked.
 if __name__ == "__main__":
-    setup(ext_modules=[extension_of(path) for path in CHOSEN], cmdclass={"build_ext": BuildKernels})
+    setup(ext_modules=[Target(path) for path in chosen_sources()], cmdclass={"build_ext": BuildKernels})

@@ -1,7 +1,7 @@
-"""Selects the quick or the deep tests, orders them, and sets the number of generated examples.
+"""Orders and samples the tests, and sets the number of generated examples.
 
-``make test`` runs the quick tests, which quick.py chooses by their measured times. ``make test-all`` also
-runs the rest: comparisons with Redis, clusters under faults, seeds, real processes and applications.
+``make test`` runs the short suite that the Makefile lists. ``make test-all`` also runs the rest: comparisons
+with Redis, clusters under faults, seeds, real processes and applications.
 
 Generated tests take few examples, unless ``--hypothesis-profile`` is ``deep`` or ``fresh``. Only the fresh
 examples differ in each run. The others are seeded, so only a change can make them fail.
@@ -12,14 +12,12 @@ from __future__ import annotations
 import gc
 from collections import defaultdict
 from collections.abc import Generator
-from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import is_hypothesis_test, settings
+from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
-from tests.quick import are_quick, has_quick_tests
 from tests.skips import StrictSkips
 
 EXAMPLES_QUICK = 20
@@ -46,10 +44,6 @@ settings.load_profile("quick")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="run only the quick tests")
-    parser.addoption(
-        "--after-quick", action="store_true", help="leave out the quick tests, except generated ones"
-    )
     parser.addoption("--sample", action="store_true", help="run a quarter of the cases of sampled tests")
     parser.addoption(
         "--strict-skips", action="store_true", help="fail on a skip that skips.py does not allow"
@@ -59,16 +53,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.strict_skips:
         config.pluginmanager.register(StrictSkips())
-
-
-def is_generated(item: pytest.Function) -> bool:
-    """Whether the number of a test's examples depends on the profile."""
-    names = getattr(getattr(item.function, "__code__", None), "co_names", ())
-    return is_hypothesis_test(item.function) or "run_state_machine_as_test" in names
-
-
-def is_selected(item: pytest.Function, is_quick: bool) -> bool:
-    return is_quick if item.config.option.quick else not is_quick or is_generated(item)
 
 
 def is_worker(config: pytest.Config) -> bool:
@@ -85,13 +69,6 @@ def pytest_sessionstart() -> None:
         providers.is_local_module_file = lambda path: False
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keep a quick run from importing the deep files. None leaves the decision to pytest."""
-    if config.option.quick and collection_path.match("test_*.py") and not has_quick_tests(collection_path):
-        return True
-    return None
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Hide a worker's modules and tests from the garbage collector, which would scan them again and again.
@@ -106,14 +83,11 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(20_000)
         gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    if config.option.quick or config.option.after_quick:
-        chosen = dict(zip(items, map(is_selected, items, are_quick(items)), strict=True))
-        config.hook.pytest_deselected(items=[item for item in items if not chosen[item]])
-        items[:] = filter(chosen.get, items)
     if config.option.sample:
         left_out = beyond_sample(items)
         config.hook.pytest_deselected(items=list(left_out))

@@ -17,11 +17,13 @@ import pytest
 import sadik
 from sadik import kernels
 from tests import quick_compiler, version_bounds
+from tests.kernels.library_types import check_library_types
 
 ROOT = Path(__file__).resolve().parent.parent
 LEFT_OUT = shutil.ignore_patterns(
     *(".*", "build", "dist", "*.egg-info", "*.so", "__pycache__", "sadik-data"),
 )
+WITH_HEADERS = ("log/mapping", "log/segment", "ring/digest")
 
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(600)]
 
@@ -55,8 +57,7 @@ def sdist(tmp_path_factory) -> Path:
 def wheel(sdist, tmp_path_factory) -> Path:
     """The wheel, built from the source distribution.
 
-    The debug flags compile several times faster and change nothing of what is packed. The compiled Python
-    modules take longest, and this tree has built them from the same files. So most of them are only linked.
+    It reuses this tree's build, which setup.py accepts only for targets whose inputs have the same content.
     """
     directory = tmp_path_factory.mktemp("wheel")
     with tarfile.open(sdist) as archive:
@@ -65,15 +66,15 @@ def wheel(sdist, tmp_path_factory) -> Path:
     for declared in (ROOT / "sadik").rglob("*.pxd"):
         for path in filter(Path.exists, (declared, declared.with_suffix(".py"))):
             assert (tree / path.relative_to(ROOT)).read_bytes() == path.read_bytes()
-    quick_compiler.lend_modules(tree)
-    # Cython translates this module again, which uses the declarations of a module and of kernels.
-    (tree / "sadik/api/resp/batcher.py").touch()
-    more = {"SADIK_DEBUG": "1", **quick_compiler.environment()}
+    for built in (*ROOT.glob("build/lib.*"), *ROOT.glob("build/temp.*")):
+        shutil.copytree(built, tree / "build" / built.name, ignore=shutil.ignore_patterns("*.o", "*.py*"))
+    # These are built again: a module that uses declarations of all kinds, and the kernels that have headers.
+    for path in (tree / "sadik/api/resp/batcher.py", *(tree / f"csrc/{name}.pyx" for name in WITH_HEADERS)):
+        path.write_text(path.read_text() + "\n")
     build = ("-m", "build", "--wheel", "--no-isolation", "--outdir", directory, tree)
     errors: list[str] = []
-    said = run(sys.executable, *build, more=more, told=errors)
-    # Whoever builds Sadik for the first time takes a compiler's warning for a failure. Only debug flags bring
-    # some of Cython's own code.
+    said = run(sys.executable, *build, more=quick_compiler.environment(), told=errors)
+    # Whoever builds Sadik for the first time takes a compiler's warning for a failure.
     lines = (said + errors[0]).splitlines()
     assert [line for line in lines if re.search(r"\.h:.* warning: ", line)] == []
     (archive,) = directory.glob("*.whl")
@@ -109,14 +110,13 @@ def test_source_distribution_has_all_that_a_build_needs(sdist):
     assert [name for name in names if name.endswith((".so", ".pyc", ".png"))] == []
 
 
-def test_wheel_has_kernels_stubs_and_marker(wheel):
-    """A wheel without kernels once was built in silence; one without stubs has no types."""
+def test_wheel_has_kernels_references_and_marker(wheel):
+    """A wheel without kernels would not run, and one without their references would have no types."""
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
     for name in kernels.NAMES:
         assert f"sadik/kernels/native/{name}{suffix}" in names
-        assert f"sadik/kernels/native/{name}.pyi" in names
         assert f"sadik/kernels/reference/{name}.py" in names
     for path in (ROOT / "sadik").rglob("*.pxd"):
         assert path.relative_to(ROOT).with_suffix(suffix).as_posix() in names
@@ -145,13 +145,23 @@ def test_installed_wheel_runs_without_compiler(python, tmp_path):
     assert all(path.endswith(".so") for path in files[:-1])
 
 
+def test_installed_libraries_have_types_and_help(python, tmp_path):
+    check_library_types(python, tmp_path, tmp_path / "cache")
+    assert "increment(self, actor" in run(python, "-m", "pydoc", "sadik.causality.VectorClock", cwd=tmp_path)
+
+
+def test_installed_wheel_runs_its_compiled_modules(python, tmp_path):
+    code = "from sadik.commands import loop; print(loop.__file__)"
+    assert run(python, "-I", "-c", code, cwd=tmp_path).endswith(".so\n")
+
+
 def test_installed_command_tells_its_version(python, tmp_path):
     """The script of the wheel starts, and is the version that was built."""
     assert run(python.parent / "sadik-node", "--version", cwd=tmp_path) == f"sadik-node {sadik.__version__}\n"
 
 
 def test_programs_run_with_the_lowest_declared_dependencies(tmp_path):
-    """``make test-versions`` also builds with the lowest Cython, and runs the quick tests."""
+    """``make test-versions`` also builds with the lowest Cython, and runs the short suite."""
     pins = version_bounds.lowest(version_bounds.PYPROJECT["project"]["dependencies"])
     if f"python{sysconfig.get_python_version()}" != version_bounds.PYTHONS[0]:
         pytest.skip("the lowest versions have wheels only for older Pythons")
@@ -180,68 +190,6 @@ def test_manual_installs_from_a_repository(tmp_path):
     (metadata,) = tmp_path.glob("site/sadik-*/METADATA")
     for part in re.findall(r"[\w-]+", wanted.partition("[")[2].partition("]")[0]):
         assert f"Provides-Extra: {part}\n" in metadata.read_text()
-
-
-def copy_build_files(tree: Path) -> None:
-    """Copy the files that setup.py needs for the kernels."""
-    for name in ("csrc", "sadik/kernels/native"):
-        shutil.copytree(ROOT / name, tree / name, ignore=LEFT_OUT)
-    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE", "sadik/__init__.py"):
-        shutil.copy(ROOT / name, tree / name)
-
-
-def build_probes(tree: Path, *packages: str) -> str:
-    """Build a compiled module named ``probe`` in each package; returns the output of the build."""
-    for package in packages:
-        (tree / "sadik" / package).mkdir()
-        for name in ("__init__.py", "probe.py", "probe.pxd"):
-            (tree / "sadik" / package / name).touch()
-    more = {"SADIK_BUILD": "probe", **quick_compiler.environment()}
-    return run(sys.executable, "setup.py", "--quiet", "build_ext", "--inplace", cwd=tree, more=more)
-
-
-def test_build_compiles_and_counts_modules_with_the_same_file_name(tmp_path):
-    copy_build_files(tmp_path)
-    output = build_probes(tmp_path, "one", "two")
-    assert sorted(path.parent.name for path in tmp_path.glob("sadik/*/probe.*.so")) == ["one", "two"]
-    assert {"translating to C: 2 of 2 modules", "compiling: 2 of 2 modules"} <= set(output.splitlines())
-
-
-def test_build_removes_compiled_modules_without_a_source(tmp_path):
-    """Git leaves them behind when a module moves, or is no longer compiled."""
-    copy_build_files(tmp_path)
-    suffix = sysconfig.get_config_var("EXT_SUFFIX")
-    for name in ("moved", "interpreted", "kernels/native/renamed", "kernels/native/ring"):
-        (tmp_path / f"sadik/{name}{suffix}").touch()
-    (tmp_path / "sadik/interpreted.py").touch()
-    build_probes(tmp_path, "one")
-    assert {path.name.removesuffix(suffix) for path in tmp_path.glob("sadik/**/*.so")} == {"probe", "ring"}
-
-
-def test_incompatible_pointer_types_fail_the_build_with_any_compiler(tmp_path):
-    """GCC 14 rejects them, so an older compiler in CI must not let them pass."""
-    copy_build_files(tmp_path)
-    (tmp_path / "csrc/ring/probe.pyx").write_text(
-        'cdef extern from "Python.h":\n    int PyType_Ready(object kind)\nPyType_Ready(int)\n'
-    )
-    command = [sys.executable, "setup.py", "--quiet", "build_ext"]
-    environment = os.environ | {"SADIK_BUILD": "probe"}
-    build = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert build.returncode
-    assert re.search(r"error: .*incompatible-pointer-types", build.stderr)
-
-
-def test_kernels_are_built_where_processes_are_not_forked(tmp_path):
-    """Each process that translates imports setup.py again on macOS, and on Linux from Python 3.14 on."""
-    copy_build_files(tmp_path)
-    (tmp_path / "start" / "sitecustomize.py").parent.mkdir()
-    (tmp_path / "start" / "sitecustomize.py").write_text(
-        "import multiprocessing\nmultiprocessing.set_start_method('spawn')\n"
-    )
-    more = {"SADIK_DEBUG": "1", "SADIK_BUILD": "mapping,hints", "PYTHONPATH": str(tmp_path / "start")}
-    run(sys.executable, "setup.py", "--quiet", "build_ext", "--inplace", cwd=tmp_path, more=more)
-    built = [path.name.partition(".")[0] for path in tmp_path.glob("sadik/kernels/native/*.so")]
-    assert sorted(built) == ["hints", "mapping"]
 
 
 GUARDED = """

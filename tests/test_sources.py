@@ -13,6 +13,7 @@ import pytest
 
 from sadik.sim.profiles import PROFILES
 from sadik.sim.run import run_seed
+from sadik.sources import BUILT
 
 ROOT = Path(__file__).resolve().parent.parent
 COMPILED = sorted(
@@ -34,6 +35,8 @@ def printed(program, kernels):
     ("kernels", "suffixes"), [("native", ["so", "so"]), ("mixed", ["py", "so"]), ("reference", ["py", "py"])]
 )
 def test_variable_chooses_the_files_of_modules_and_kernels(kernels, suffixes):
+    if kernels == "native" and not BUILT.has_modules():
+        pytest.skip("the modules are not compiled")
     program = (
         "import importlib, json\n"
         f"modules = [importlib.import_module(name) for name in {COMPILED}]\n"

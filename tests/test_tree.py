@@ -491,6 +491,12 @@ def test_nothing_strays_into_the_top_of_the_tree():
     assert names <= {"sadik", "csrc", "benchmarks", "tests", "docs"} | documents | build
 
 
+def test_short_suite_covers_every_package():
+    suite = re.search(r"^SHORT_SUITE :=(.*?)\n\n", (ROOT / "Makefile").read_text(), re.MULTILINE | re.DOTALL)
+    packages = {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
+    assert packages <= set(re.findall(r"tests/(\w+)", suite[1]))
+
+
 def test_file_names_are_nouns_of_the_field():
     """A drawer for everything is where a design ends."""
     everything = [*SOURCES, *CSRC.glob("*/*"), *(ROOT / "tests").rglob("*.py")]

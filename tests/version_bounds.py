@@ -1,4 +1,4 @@
-"""Builds the last commit and runs ``make test`` at both ends of the version ranges in pyproject.toml.
+"""Builds the last commit and runs ``make build test`` at both ends of the version ranges in pyproject.toml.
 
 ``lowest`` uses the oldest supported Python, with every package at its lower bound. ``newest`` uses the newest
 supported Python and the latest packages. Both interpreters must be on the PATH, named like ``python3.11``.
@@ -40,7 +40,8 @@ def build_and_test(end: str) -> int:
     constraints = clone.with_name("constraints.txt")
     constraints.write_text("\n".join(lowest(user_requirements()) if end == "lowest" else []))
     environment = os.environ | {"PIP_CONSTRAINT": constraints.as_uri()}
-    return subprocess.run(["make", "test", f"PYTHON={ENDS[end]}"], cwd=clone, env=environment).returncode
+    command = ["make", "build", "test", f"PYTHON={ENDS[end]}"]
+    return subprocess.run(command, cwd=clone, env=environment).returncode
 
 
 def main(ends: list[str]) -> None:

@@ -23,7 +23,6 @@ async def differences(transcript: Transcript, bucket: str) -> list[str]:
         for bucket in one.buckets
     ],
 )
-@pytest.mark.quick
 @pytest.mark.usefixtures("spread_owners")
 def test_transcript(transcript: Transcript, bucket: str) -> None:
     assert transcript.steps

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import Counter
 
 import pytest
 
+from sadik.sources import needs_sources
 from tests.api.resp_node import OK, bulk
 from tests.frames import module_of
 from tests.node.cluster import cluster, run
@@ -21,7 +21,7 @@ COMPILED_WAY = (
 ROUNDS = 50
 
 
-@pytest.mark.skipif(os.environ.get("SADIK_KERNELS", "native") != "native", reason="nothing is compiled")
+@pytest.mark.skipif(needs_sources(), reason="the modules are not compiled")
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_ordinary_commands_call_no_step_for_other_batches(nodes: int) -> None:
     calls = Counter()
