@@ -19,7 +19,7 @@ import shutil
 import subprocess
 import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, as_completed
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import Cython
@@ -168,11 +168,10 @@ def inputs_of(path):
     return found
 
 
-def translate(path):
-    """Run Cython in a worker process, and return the name of the C file."""
-    # Syntax trees live long, so the default threshold would scan them again and again.
-    gc.set_threshold(100_000)
-    (translated,) = cythonize(
+def translation_of(path):
+    """A call of Cython for a worker process. Under pip, workers cannot import the functions of this file."""
+    return partial(
+        cythonize,
         [Extension(name_of(path), [str(path)])],
         build_dir=str(BUILD),
         include_path=[*FOLDERS, "."],
@@ -180,7 +179,6 @@ def translate(path):
         quiet=True,
         **cython_options_of(path),
     )
-    return translated.sources[0]
 
 
 def remove_extensions(root, kept):
@@ -191,10 +189,10 @@ def remove_extensions(root, kept):
             path.unlink()
 
 
-def run_with_progress(step, pool, function, items):
-    """Map ``items`` in a pool, and count the finished jobs. A terminal shows each, and a log every tenth."""
+def run_with_progress(step, pool, jobs):
+    """Run jobs in a pool, and return their results. A terminal counts each job, and a log every tenth."""
     on_terminal = sys.stdout.isatty()
-    futures = [pool.submit(function, item) for item in items]
+    futures = [pool.submit(job) for job in jobs]
     try:
         for done, future in enumerate(as_completed(futures), 1):
             future.result()
@@ -256,14 +254,17 @@ class BuildKernels(build_ext):
         stale = [target for target in self.extensions if self.force or not self.is_current(target)]
         if not stale:
             return
-        jobs = min(self.parallel or JOBS, len(stale))
-        paths = [target.path for target in stale]
-        c_files = run_with_progress("translating to C", ProcessPoolExecutor(jobs), translate, paths)
-        for target, c_file in zip(stale, c_files, strict=True):
-            target.sources = [c_file]
+        workers = min(self.parallel or JOBS, len(stale))
+        # Syntax trees live long, so the default threshold would scan them again and again.
+        pool = ProcessPoolExecutor(workers, initializer=gc.set_threshold, initargs=[100_000])
+        jobs = [translation_of(target.path) for target in stale]
+        results = run_with_progress("translating to C", pool, jobs)
+        for target, [translated] in zip(stale, results, strict=True):
+            target.sources = translated.sources
         # The largest files go first, so that all cores finish at about the same time.
         stale.sort(key=lambda target: os.path.getsize(target.sources[0]), reverse=True)
-        run_with_progress("compiling", ThreadPoolExecutor(jobs), self.compile, stale)
+        jobs = [partial(self.compile, target) for target in stale]
+        run_with_progress("compiling", ThreadPoolExecutor(workers), jobs)
 
     def is_gcc(self):
         command = [*self.compiler.compiler_so, "-dM", "-E", "-x", "c", os.devnull]
