@@ -408,8 +408,9 @@ def test_time_and_chance_come_from_env():
             if isinstance(item, ast.Attribute) and dotted(item).endswith(OUTSIDE_CALLS) and not is_seeded:
                 findings.append(f"sadik/{name_of(path)}:{item.lineno}: {dotted(item)} belongs to env/")
             # The shells may look into /proc and at what the operator names; data goes through Files.
+            # `sources` reads the code itself, before `env` can be imported.
             opens = isinstance(item, ast.Call) and dotted(item.func) == "open"
-            if opens and component_of(module_of(path)) not in ("api", "cli", "testing"):
+            if opens and component_of(module_of(path)) not in ("api", "cli", "testing", "sources"):
                 findings.append(f"sadik/{name_of(path)}:{item.lineno}: open() belongs to env/ (Files)")
     report(findings)
 

@@ -78,7 +78,7 @@ def rueidis(program: Path, port: int) -> Iterator[Reader]:
 def test_rueidis(tmp_path: Path) -> None:
     """The library comes from the Go proxy, and its first build takes half a minute."""
     source = shutil.copytree(Path(__file__).with_name("cluster_clients") / "rueidis", tmp_path / "rueidis")
-    fetch("go", "build", "-gcflags=all=-N -l", "-o", "reader", ".", cwd=source)
+    fetch("go", "build", "-o", "reader", ".", cwd=source)
     with (
         slot_nodes(tmp_path, 3) as cluster,
         rueidis(source / "reader", cluster[0].resp_port) as plain,
