@@ -59,8 +59,8 @@ def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
         # Moves between partitions are refused (``tests/commands/test_one_redis.py``).
         commands = [words for words in commands if words[0] not in (b"RENAME", b"RENAMENX", b"SMOVE")]
 
-    async def replies(start):
-        async with start as one:
+    async def replies(start, count):
+        async with start(count) as one:
             clients = [one.connect(name) for name in one.names]
             found = [comparable(words, await rng.choice(clients).call(*words)) for words in commands]
             if len(one.names) == 3:
@@ -68,7 +68,7 @@ def test_commands_at_any_node_get_the_replies_of_a_node_alone(count, keys):
                 assert records_at(one, "n1") == records_at(one, "n2") == records_at(one, "n3")
             return found
 
-    expected, found = run(replies(cluster(1))), run(replies(exact_cluster(count)))
+    expected, found = run(replies(cluster, 1)), run(replies(exact_cluster, count))
     for number, words in enumerate(commands):
         assert found[number] == expected[number], (number, words)
 
@@ -77,13 +77,13 @@ def test_a_pipeline_keeps_its_order():
     rng = random.Random(7)
     commands = [random_command(rng, ["{t}a", "{t}b"]) for _ in range(500)]
 
-    async def replies(start):
-        async with start as one:
+    async def replies(start, count):
+        async with start(count) as one:
             client = one.connect(one.names[-1])
             client.send(b"".join(command(*words) for words in commands))
             return list(map(comparable, commands, await client.wait(len(commands))))
 
-    assert run(replies(exact_cluster(5))) == run(replies(cluster(1)))
+    assert run(replies(exact_cluster, 5)) == run(replies(cluster, 1))
 
 
 async def transaction(client, *commands):
