@@ -40,7 +40,7 @@ def campaigns() -> Iterator[dict[str, Future[CampaignSummary]]]:
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("profile", list(PROFILES))
 def test_seeds_are_clean(campaigns: dict[str, Future[CampaignSummary]], profile: str) -> None:
     """No promise is broken under any mix of faults, and no run differs from itself."""

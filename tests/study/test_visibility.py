@@ -20,5 +20,10 @@ def test_a_cluster_is_as_stale_as_the_model_says(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.deep
 @pytest.mark.timeout(1200)
-def test_clusters_are_within_a_hundredth_of_the_model() -> None:
-    assert max(visibility.run(Options(jobs=2)).column("rmse")) < 0.01
+@pytest.mark.sampled
+@pytest.mark.parametrize("latencies", visibility.CLUSTERS, ids=str)
+@pytest.mark.parametrize("quorums", visibility.QUORUMS, ids=str)
+def test_clusters_are_within_a_hundredth_of_the_model(latencies, quorums, monkeypatch) -> None:
+    monkeypatch.setattr(visibility, "CLUSTERS", (latencies,))
+    monkeypatch.setattr(visibility, "QUORUMS", (quorums,))
+    assert max(visibility.run(Options()).column("rmse")) < 0.01
