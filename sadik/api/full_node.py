@@ -90,9 +90,6 @@ class FullNode(Node):
             collect_exact=self._collect_exact,
         )
 
-    def _serve_writes(self) -> None:
-        """Serve no WRITE. Writes of full nodes may have conditions, so they travel as commands."""
-
     def _add_users(self) -> None:
         self.users = UserRegistry(self.engine)
         self.members.share(self.users)

@@ -77,7 +77,7 @@ class Kind(IntEnum):
 
     # Kind 32 is retired, and must not be reused.
     WRITE = 33
-    """One write with context, between embedded nodes (``node/coordinator/writes.py``)."""
+    """One write with context, from ``put`` or ``delete`` (``node/coordinator/writes.py``)."""
     SCAN = 34
     COUNT = 35
     EXPLAIN = 36

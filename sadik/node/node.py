@@ -388,7 +388,7 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
-        self._serve_writes()
+        self.coordinator.serve_writes()
 
     def _check_disk(self) -> None:
         """Take up the stored layout, and record whether the disk may lack acknowledged writes."""
@@ -430,9 +430,6 @@ class Node:
     def _level_needed(self) -> int:
         """Return the feature level that a node needs to read the properties of all buckets."""
         return levels.HOMES if any(kind.home for kind in self.buckets.kinds()) else levels.OLDEST
-
-    def _serve_writes(self) -> None:
-        self.coordinator.serve_writes()
 
     def _collect_exact(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self.batches.protocol.collect(entries, now_ms)

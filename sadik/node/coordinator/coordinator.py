@@ -196,6 +196,9 @@ class Coordinator:
 
     async def _on_write(self, sender: NodeId, payload: bytes) -> bytes:
         write = decoded(payload, Write)
+        if len(encode(write)) != len(payload):
+            # The decoder skips unknown fields, and the write must not run without its condition.
+            raise InvalidRequest("a write from HTTP must be sent in CALLS; nothing was done")
         self._batches.check_layout(sender, write.layout)
         options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)
         return encode(Written(await self._write(write, options, self._batches.deadline_ns(options))))

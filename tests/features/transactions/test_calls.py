@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from sadik.commands.values import Encoded, pack
-from sadik.comms.messages import Kind
+from sadik.comms.messages import Kind, encode
 from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, Misrouted, Unavailable
-from sadik.features.transactions.calls import CallsOfClient, CallsRequest
+from sadik.features.transactions.calls import CallsOfClient, CallsRequest, WriteRequest
 from tests.api.resp_node import bulk
 from tests.node.cluster import cluster, run
 
@@ -124,15 +124,17 @@ def test_a_command_that_was_routed_by_a_newer_layout_is_refused() -> None:
     run(story())
 
 
-@pytest.mark.parametrize("kind", [32, Kind.WRITE])
-def test_the_messages_for_versions_before_0_4_are_refused(kind: int) -> None:
+@pytest.mark.parametrize(("kind", "error"), [(32, "no request of kind 32"), (Kind.WRITE, "sent in CALLS")])
+def test_the_messages_for_versions_before_0_4_are_refused(kind: int, error: str) -> None:
     """Versions 0.4.0 and 0.5.0 send them while they know of such an old member."""
+    payload = encode(WriteRequest(b"0", b"k", b"v", None, b"", None, None, 0, None))
 
     async def story() -> None:
         async with cluster(2) as one:
             one.server("n2")
-            with pytest.raises(InvalidRequest, match=f"no request of kind {kind}"):
-                await one.node("n1").peers.call("n2", kind, b"", timeout_ms=1000)
+            with pytest.raises(InvalidRequest, match=error):
+                await one.node("n1").peers.call("n2", kind, payload, timeout_ms=1000)
+            assert (await one.get("n1", b"k")).value is None
 
     run(story())
 
