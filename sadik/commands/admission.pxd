@@ -22,6 +22,7 @@ cdef class Admission:
     cdef Command _check(self, Session session, Command command, arguments, bint loading)
 
 
+cpdef note_outcome(Session session, Command command, reply)
 @cython.locals(job=Job)
 cpdef Job answered(arguments, reply)
 @cython.locals(job=Job, keys=list, key=bytes)

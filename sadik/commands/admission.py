@@ -2,6 +2,9 @@
 
 A command that is refused, or queued by MULTI, is answered here and never reaches a handler.
 
+A pipelining client sends further commands before it sees that WATCH or SADIK.USE has failed. They would run
+unguarded or in the wrong bucket, so the session remembers the failure (``note_outcome``).
+
 This module is compiled (``admission.pxd``).
 """
 
@@ -17,7 +20,7 @@ from sadik.commands.error_replies import refusal
 from sadik.commands.job import Job
 from sadik.commands.session import CommandError, Session
 from sadik.commands.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unknown_command_error
-from sadik.commands.values import Reply, Status
+from sadik.commands.values import Failure, Reply, Status
 from sadik.errors import LimitReached, SadikError
 from sadik.features.access.rights import OPERATOR
 from sadik.features.transactions.interface import REPLICA
@@ -29,6 +32,14 @@ LOADING: Final = "LOADING the node cannot serve data yet"
 QUEUED: Final = Status("QUEUED")
 
 _SUBSCRIBER_COMMANDS: Final = frozenset({"ping", "quit", "reset"})
+_SETTINGS: Final = {
+    "select": "bucket",
+    "sadik.use": "bucket",
+    "sadik.quorum": "quorums",
+    "client|tracking": "tracking",
+}
+_REDIS_ERRORS: Final = ("ERR", "NOAUTH", "NOPERM")
+"""Redis keeps the previous setting after these errors of its own commands, and clients rely on that."""
 _KEY_BYTES_MAX: Final = KEY_BYTES_MAX
 _WORD_BYTES_MAX: Final = 64
 """The longest command name. The limit keeps a huge first word out of ``Admission``'s cache."""
@@ -94,9 +105,12 @@ class Admission:
                 session.allowance.take(command.requests(arguments), grows=command.grows)
             return job_of(session, command, arguments)
         except SadikError as failure:
+            reply = refusal(failure)
             if session.queue is not None:
                 session.queue_failed = True
-            return answered(arguments, refusal(failure))
+            elif is_new and command is not None and (len(arguments) > 1 or not command.is_on_watches):
+                note_outcome(session, command, reply)
+            return answered(arguments, reply)
 
     def _check(
         self, session: Session, command: Command | None, arguments: list[bytes], loading: bool
@@ -129,6 +143,9 @@ class Admission:
             raise CommandError("ERR a connection in MONITOR cannot use keys; send RESET first")
         if loading and "loading" not in command.flags:
             raise CommandError(LOADING)
+        if session.failed_settings and (command.level or command.reads or command.writes):
+            name = next(iter(session.failed_settings.values()))
+            raise CommandError(f"ERR {name} has failed on this connection; repeat it or send RESET first")
         return command
 
     def _queue(self, session: Session, command: Command, arguments: list[bytes]) -> Reply:
@@ -142,6 +159,18 @@ class Admission:
         assert session.queue is not None
         session.queue.append(arguments)
         return QUEUED
+
+
+def note_outcome(session: Session, command: Command, reply: Reply) -> None:
+    """Record the reply of a command that may set connection state. Other commands are ignored."""
+    setting = _SETTINGS.get(command.name, "")
+    if not isinstance(reply, Failure):
+        session.failed_settings.pop(setting, None)
+    elif command.name == "watch":
+        # Redis ignores a WATCH inside MULTI. A redirected client runs its transaction on another connection.
+        session.queue_failed |= session.queue is None and reply.code != "MOVED"
+    elif setting and (command.group == "sadik" or reply.code not in _REDIS_ERRORS):
+        session.failed_settings[setting] = command.name.upper().replace("|", " ")
 
 
 def answered(arguments: list[bytes], reply: Reply) -> Job:

@@ -82,10 +82,20 @@ class Entrance:
         return session.has_ended and self._server.drop_if_timed_out(session, pipeline.begun_ns, True)
 
     def refuse(self, pipeline: Pipeline, reply: Failure) -> None:
+        """Refuse the remaining commands. Those that set the state of an open connection run instead."""
+        pipeline.is_admitted, pipeline.deadline_ns = True, 0
         for job in pipeline.jobs:
-            if job.reply is NOT_RUN:
+            if job.reply is NOT_RUN and (pipeline.session.is_lost or not _sets_state(job)):
                 job.finish(reply)
         self._submit(pipeline)
+
+
+def _sets_state(job: Job) -> bool:
+    """True for WATCH, and for an EXEC with a command such as SELECT. No other such command ever queues."""
+    for inner in job.inner or ():
+        if inner.command is not None and inner.command.runs_alone and not inner.keys:
+            return True
+    return job.command.is_on_watches
 
 
 def _enter(queue: RequestQueue, pipeline: Pipeline) -> None:

@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from sadik.commands.admission cimport Admission
+from sadik.commands.admission cimport Admission, note_outcome
 from sadik.commands.call cimport Call
 from sadik.commands.command cimport Command
 from sadik.commands.entrance cimport Entrance

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from sadik.commands import transactions, watching
-from sadik.commands.admission import Admission
+from sadik.commands.admission import Admission, note_outcome
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.entrance import Entrance
@@ -346,7 +346,11 @@ class Executor:
 
     def _finish(self, pipeline: Pipeline) -> None:
         self._entrance.leave(pipeline)
+        if pipeline.has_watches:
+            watching.note_failures(pipeline)
         for job in pipeline.jobs:
+            if job.command is not None and job.command.runs_alone:
+                note_outcome(pipeline.session, job.command, job.reply)
             if job.took_ns > _STALL_NS or self._slow_log.takes(job.took_ns // 1000):
                 self._log_slow(pipeline, job)
         if not (pipeline.is_part or pipeline.session.from_node):

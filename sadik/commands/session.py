@@ -58,7 +58,8 @@ class Session:
         reply_mode: ``on``, ``off``, ``skip`` (CLIENT REPLY); ``skipping`` while the skipped command runs.
         queue: Commands since MULTI, None outside of it.
         queue_bytes: The approximate memory of the queue.
-        queue_failed: A command was refused while queueing, so EXEC must abort.
+        queue_failed: A WATCH has failed, or a command was refused while queueing, so EXEC must abort.
+        failed_settings: By setting, the command that has failed to change it (``admission.py``).
         watched: The state of each watched key at its WATCH, by bucket and key.
         channels, patterns, shard_channels: The subscriptions, in order.
         no_evict: ``maxmemory-clients`` does not count it.
@@ -93,6 +94,7 @@ class Session:
         self.reply_mode = "on"
         self.queue: list[list[bytes]] | None = None
         self.watched: dict[tuple[bytes, bytes], str] = {}
+        self.failed_settings: dict[str, str] = {}
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}

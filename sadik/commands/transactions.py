@@ -60,7 +60,6 @@ def multi(call: Call) -> Reply:
         raise CommandError("ERR MULTI calls can not be nested")
     call.session.queue = []
     call.session.queue_bytes = 0
-    call.session.queue_failed = False
     return OK
 
 

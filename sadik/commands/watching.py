@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
-from sadik.commands.admission import job_of
+from sadik.commands.admission import job_of, note_outcome
 from sadik.commands.arguments import SYNTAX_ERROR, option_word
 from sadik.commands.call import Call
 from sadik.commands.command import Command, Interruption
@@ -154,8 +154,17 @@ async def watch(call: Call) -> Reply:
 
 def unwatch(call: Call) -> Reply:
     """UNWATCH."""
-    call.session.watched = {}
+    call.session.watched, call.session.queue_failed = {}, False
     return OK
+
+
+def note_failures(pipeline: Pipeline) -> None:
+    """Make the next EXEC abort if a WATCH has failed since the pipeline's last UNWATCH."""
+    for job in reversed(pipeline.jobs):
+        if job.command is WATCH:
+            note_outcome(pipeline.session, WATCH, job.reply)
+        elif job.command is not None and job.command.is_on_watches:
+            return
 
 
 @asynccontextmanager

@@ -245,7 +245,7 @@ class RespConnection(asyncio.BaseProtocol):
             and "m" not in self.server.events.classes
             and session.reply_mode == "on"
             and session.quorums is None
-            and not session.only_listens
+            and not (session.only_listens or session.failed_settings)
             and not (session.is_monitored or session.is_monitor)
         )
         self.buffer.authenticated = session.authenticated

@@ -329,6 +329,7 @@ class Pipelines:
             or not connection.uses_batch
             or session.queue is not None
             or session.tracker is not None
+            or session.failed_settings
         ):
             connection.apply_session()
         if client.is_awaited:

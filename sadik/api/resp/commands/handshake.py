@@ -23,6 +23,7 @@ from sadik.commands.command import REDIS_VERSION, Command
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Reply, Status
+from sadik.errors import Overloaded
 from sadik.features.access.rights import OPERATOR, Right, User, refuse_spare
 
 _PRINTABLE: Final = bytes(range(0x21, 0x7F))
@@ -58,6 +59,7 @@ def reset(call: Call) -> Reply:
     session.protocol = 2
     session.home = session.bucket = b"0"
     session.quorums = None
+    session.failed_settings.clear()
     session.name = b""
     if session.reply_mode != "skipping":
         session.reply_mode = "on"
@@ -96,7 +98,12 @@ async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
     # If no password is required, the default user may give any.
     user: User | None = OPERATOR
     if name != b"default" or server_of(call).password_required:
-        user = await server_of(call).log_in(call.session, name, password)
+        try:
+            user = await server_of(call).log_in(call.session, name, password)
+        except Overloaded:
+            # Pipelined commands must not run as the previous user, or in that user's bucket.
+            call.session.authenticated = False
+            raise
     if user is None:
         raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")
     call.session.user = user
