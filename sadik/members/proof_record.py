@@ -3,6 +3,10 @@
 Every member stores a proof before any member forgets deletes by it (``node/purging/leader.py``). So a
 directory that lacks such a proof is an old copy. It may hold values whose deletes nobody remembers. A partial
 proof binds only the directories that took part in it.
+
+Version 0.4.0 neither gossips nor preserves partial proofs. It does both for the last full proof, whose stamp
+no version needs after a restart. That stamp is therefore stored with the number of a later partial proof in
+its place, so a downgraded node can still be told from an old copy.
 """
 
 from __future__ import annotations
@@ -35,6 +39,13 @@ class Proof(Packed, frozen=True, order=True):
 
 
 NO_PROOF: Final = Proof(0, 0)
+_PARTIAL_BASE: Final = 1 << 62
+"""This plus a partial proof's number replaces a stamp. It exceeds all real stamps, and may never change."""
+
+
+def _last_number(recorded: Proof, partial: Proof) -> int:
+    """Return the number of the last proof of either kind that a directory has stored."""
+    return max(recorded.number, recorded.stamp - _PARTIAL_BASE, partial.number)
 
 
 class GossipedProofs(Packed, frozen=True):
@@ -94,13 +105,15 @@ class ProofRecord:
         self.recorded = self._saved.recorded if stored or is_founder else None
         self.forgotten = self._saved.forgotten
         self.lost_ms = self._saved.lost_ms
-        self.partial, self.purged_with = self._saved.partial, self._saved.purged_with
+        carried = Proof((self.recorded or NO_PROOF).stamp - _PARTIAL_BASE, 0)
+        self.partial, self.purged_with = max(self._saved.partial, carried), self._saved.purged_with
         self.accepts_old_copy = self._has_heard = False
 
     @property
     def number(self) -> int:
-        """The number of the last proof of either kind that this directory has stored."""
-        return max(self.recorded or self.forgotten, self.partial).number
+        """The highest proof number known here. It includes those that downgraded members do not report."""
+        purged = max(self.purged_with.values(), default=NO_PROOF)
+        return max(_last_number(self.recorded or self.forgotten, self.partial), purged.number)
 
     @property
     def purged_anywhere(self) -> int:
@@ -124,16 +137,16 @@ class ProofRecord:
             self.recorded = told.recorded
         if self.accepts_old_copy:
             self.partial = max(self.partial, needed)
-        if self.recorded < told.forgotten or self.partial.number < needed.number:
+        if self.recorded < told.forgotten or _last_number(self.recorded, self.partial) < needed.number:
             return False
         self.forgotten, self._has_heard = max(self.forgotten, told.forgotten), True
         self._merge(told.purged_with)
         return True
 
     def is_old_copy(self, directory: int, told: GossipedProofs) -> bool:
-        """Whether another member's directory lacks a proof in which it took part."""
+        """Return True if another member's directory lacks a proof in which it took part."""
         needed = self.purged_with.get(directory, NO_PROOF)
-        return told.recorded < self.forgotten or told.partial.number < needed.number
+        return told.recorded < self.forgotten or _last_number(told.recorded, told.partial) < needed.number
 
     def record(self, proof: Proof) -> None:
         self.recorded = proof
@@ -167,7 +180,10 @@ class ProofRecord:
 
     def save(self) -> None:
         """Store the record if it has changed."""
-        now = _StoredProofs(self.recorded, self.forgotten, self.lost_ms, self.partial, self.purged_with)
+        recorded = self.recorded
+        if recorded is not None and self.partial.number > recorded.number:
+            recorded = Proof(recorded.number, _PARTIAL_BASE + self.partial.number)
+        now = _StoredProofs(recorded, self.forgotten, self.lost_ms, self.partial, self.purged_with)
         if now != self._saved:
             self._store(PROOFS, encode(now))
             self._saved = now
