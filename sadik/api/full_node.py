@@ -170,7 +170,7 @@ class FullNode(Node):
             batches, store, exact, peers, lambda: self.exchange.is_complete, timeout_ms
         )
         self.keyspace = BucketRequests(
-            batches, store, peers, self.hints, exact, self.listing, self.entropy, timeout_ms
+            batches, store, peers, self.hints, exact, self.listing, members.reports, self.entropy, timeout_ms
         )
         self.pauses = WritePauses(
             self.barrier,
@@ -212,6 +212,7 @@ class FullNode(Node):
             wait_hints=self.replay.wait,
             sync_layout=self.cluster_state.sync_layout,
             passed_over=self.takeover.reasons,
+            topology=lambda: self.batches.routes.choice.topology,
             cut_sites=partial(cut_sites, self.config.slow_links),
             timeout_ms=timeout_ms,
         )

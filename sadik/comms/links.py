@@ -118,7 +118,7 @@ class Links(ABC):
         self._clock = clock
         self._entropy = entropy
         self._log_throttle = LogThrottle(clock)
-        self.on_not_admitted: Callable[[str], None] = lambda reason: None
+        self.on_not_admitted: Callable[[NodeId, str], None] = lambda node, reason: None
         self.take_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
         self._view = b""
         self._patience_ns = config.takeover_ms * _MS
@@ -455,7 +455,7 @@ class Links(ABC):
             dial.found = NodeId(refusal.node)
             self._retry_later(dial, "")
         else:
-            self.on_not_admitted(refusal.reason)
+            self.on_not_admitted(dial.node, refusal.reason)
             self._retry_later(dial, f"does not let this node in: {refusal.reason}")
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None:

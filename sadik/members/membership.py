@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -79,6 +79,8 @@ QUIET_MAX: Final = 2
 The first one may only have shown what to send. After the second one, some record cannot be merged.
 """
 ALIVE_INTERVAL_MS: Final = 60_000
+REFUSAL_MS: Final = 30_000
+"""A refusal is reported for this long. Dials and gossip renew it while both nodes run."""
 TASKS_MAX: Final = 64
 """No new round begins while more tasks than this wait for answers."""
 
@@ -146,6 +148,7 @@ class Membership:
         self._alive_stored_ms: int | None = None
         self._links: dict[NodeId, Identity] = {}
         self._heard: dict[NodeId, None] = {}
+        self._refusals: dict[NodeId, tuple[int, str]] = {}
         self._stopping: set[NodeId] = set()
         self._levels = MemberLevels(stored, store)
         self._log_throttle = LogThrottle(clock)
@@ -318,14 +321,9 @@ class Membership:
         """Gossip a further table. Call ``local_change`` after each change of it."""
         self._gossip.add(table)
 
-    def level_of(self, node: NodeId) -> int | None:
-        """Return the feature level of another member's latest run, or None if it is unknown."""
-        run = self._links.get(node) or self._table.get(node)
-        return None if run is None else self._levels.of(node, run.actor)
-
     def has_level(self, level: int) -> bool:
         """Return True if all members are known to have a feature level."""
-        return all((self.level_of(node) or 0) >= level for node in self.present() - {self.me})
+        return not self._below(level, self.present())
 
     def check_level(self, level: int, what: str, *, among: Sequence[NodeId] = ()) -> None:
         """Raise ``Unavailable`` unless the nodes ``among``, by default all members, have a feature level.
@@ -333,11 +331,17 @@ class Membership:
         Args:
             what: The feature, in the plural, for the error message.
         """
-        levels = {node: self.level_of(node) for node in sorted(among or self.present()) if node != self.me}
-        if unheard := [node for node, known in levels.items() if known is None]:
+        lacking = self._below(level, among or self.present())
+        if unheard := [node for node, known in lacking.items() if known is None]:
             raise Unavailable(f"{what} wait for word of the version of node {', '.join(unheard)}: it is down")
-        if lacking := [node for node, known in levels.items() if (known or 0) < level]:
+        if lacking:
             raise Unavailable(f"{what} need a newer version of Sadik on node {', '.join(lacking)}")
+
+    def _below(self, level: int, nodes: Iterable[NodeId]) -> dict[NodeId, int | None]:
+        """Return the other nodes whose latest run lacks a level, each with its own or None if unknown."""
+        runs = {node: self._links.get(node) or self._table.get(node) for node in sorted({*nodes} - {self.me})}
+        found = {node: self._levels.of(node, run.actor) if run else None for node, run in runs.items()}
+        return {node: known for node, known in found.items() if known is None or known < level}
 
     def present(self) -> set[NodeId]:
         """The members that have not left, whether they are up or down."""
@@ -386,12 +390,21 @@ class Membership:
             )
         return documents
 
+    def refusals(self) -> dict[NodeId, str]:
+        """Return the members whose handshake or gossip either side refuses, each with the reason."""
+        since_ns, unheard = self._clock.monotonic_ns() - REFUSAL_MS * _MS, self.present() - self._heard.keys()
+        return {
+            node: reason
+            for node, (at_ns, reason) in sorted(self._refusals.items())
+            if at_ns > since_ns and node in unheard
+        }
+
     def statistics(self) -> MembersStatistics:
         """Snapshot for metrics."""
         present = self.present()
         age_ms = (self._clock.monotonic_ns() - self._last_gossip_ns) // _MS if present - {self.me} else 0
         nodes = {*map(node_of, present)}
-        live = len(nodes - {node_of(name) for name in present if not self._is_up(name)})
+        live = len(nodes - {*map(node_of, [*self.absent(), *self.refusals()])})
         return MembersStatistics(
             members=len(nodes), live=live, gossip_age_ms=age_ms, rivals=self._own.rivals, **self._counts
         )
@@ -539,9 +552,14 @@ class Membership:
         except SadikError as error:
             self._counts["failed"] += 1
             log.debug("no gossip with node %s: %s", node, error)
+            if isinstance(error, InvalidRequest) and node in self._links and node not in self._heard:
+                self._refusals[node] = self._clock.monotonic_ns(), str(error)
+                if self._log_throttle.is_due(str(error)):
+                    log.warning("the link to node %s is refused: %s", node, error, extra={"subject": node})
             return False
         if node in self._links and node not in self._heard:
             self._heard[node] = None
+            self._refusals.pop(node, None)
             self._update_view()
         return True
 
@@ -622,8 +640,9 @@ class Membership:
         self._store_changes()
         self._update_view()
 
-    def _on_not_admitted(self, reason: str) -> None:
+    def _on_not_admitted(self, node: NodeId, reason: str) -> None:
         """Handle a refused handshake. A removed node gets no gossip, so it learns of its removal here."""
+        self._refusals[node] = self._clock.monotonic_ns(), reason
         if not self._links:
             self._note_fault(partial(self._own.hear, reason))
 

@@ -54,6 +54,11 @@ class Targets:
     sites: tuple[int, ...]
     also: Targets | None = None
 
+    def primaries_among(self, numbers: Sequence[int]) -> npt.NDArray[np.int64]:
+        """Return, for each partition, how many of its primaries are among the nodes with these numbers."""
+        counts: npt.NDArray[np.int64] = np.isin(self.primaries, numbers).sum(axis=1)
+        return counts
+
 
 class View:
     """One layout and the nodes that are up.

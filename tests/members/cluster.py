@@ -171,9 +171,9 @@ class Runner:
         self.end.transport.on_not_admitted = self._note_refusal
         self._starting = asyncio.create_task(self.end.transport.start())
 
-    def _note_refusal(self, reason: str) -> None:
+    def _note_refusal(self, node: NodeId, reason: str) -> None:
         self.end.refusals.append(reason)
-        self._on_not_admitted(reason)
+        self._on_not_admitted(node, reason)
 
     @property
     def states(self) -> dict[str, str]:

@@ -11,9 +11,12 @@ from sadik.comms.messages import Kind, decoded, encode
 from sadik.errors import CorruptRecord, InvalidRequest, StorageFull, Unavailable
 from sadik.members.bootstrap import JoinRequest
 from sadik.members.gossip import GossipMessage
-from sadik.members.levels import HOMES, LEVEL, OLDEST, MemberLevels
+from sadik.members.levels import ABSENCES, HOMES, LEVEL, OLDEST, MemberLevels
+from sadik.members.membership import REFUSAL_MS
+from sadik.members.proof_record import GossipedProofs
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import Cluster, cluster, run
+from tests.node.purging.stories import proving
 
 ADVICE = "stop all nodes and upgrade them together, or do a rolling upgrade to 0.5.0 first"
 
@@ -22,7 +25,14 @@ async def start(one: Cluster, name: str, level: int = LEVEL) -> None:
     """Start a stopped node that reports a given level, and let it gossip."""
     gossip = (await one.restart(name, agreed=False)).members._gossip
     message = gossip.message
-    gossip.message = lambda *given: encode(replace(decoded(message(*given), GossipMessage), level=level))
+
+    def of_level(*given) -> bytes:
+        sent = decoded(message(*given), GossipMessage)
+        if level < ABSENCES and sent.proofs:
+            sent = replace(sent, proofs=GossipedProofs(sent.proofs.recorded, sent.proofs.forgotten))
+        return encode(replace(sent, level=level))
+
+    gossip.message = of_level
     await one.pass_s(2)
 
 
@@ -68,6 +78,18 @@ def test_a_dead_member_that_was_downgraded_does_not_count_as_new(is_heard: bool)
     run(story())
 
 
+def test_a_node_that_has_purged_during_an_outage_keeps_its_links_after_a_downgrade() -> None:
+    async def story() -> None:
+        async with proving() as one:
+            one.crash("n3")
+            await one.wait_until(lambda: one.node("n1").members.proofs.purged_with, within_s=60)
+            await restart(one, "n2", OLDEST)
+            assert one.sees("n1", "n2")
+            assert one.sees("n2", "n1")
+
+    run(story())
+
+
 def test_a_peer_before_0_4_is_refused_with_a_few_warnings(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         async with cluster(2) as one:
@@ -78,7 +100,11 @@ def test_a_peer_before_0_4_is_refused_with_a_few_warnings(caplog: pytest.LogCapt
                 assert not one.sees("n1", "n2")
                 assert not one.sees("n2", "n1")
                 await one.pass_s(0.25)
+            await one.pass_s(REFUSAL_MS / 1000)
+            assert ADVICE in one.node("n1").members.refusals()["n2"]
             one.crash("n2")
+            await one.pass_s(REFUSAL_MS / 1000)
+            assert not one.node("n1").members.refusals()
             await one.restart("n2")
             assert one.sees("n1", "n2")
 

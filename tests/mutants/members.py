@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from sadik.members import proof_record
 from sadik.members.levels import MemberLevels
 from sadik.members.own_record import OwnRecord
 from sadik.members.records import NodeRecordTable
@@ -52,6 +53,15 @@ def a_stored_level_outlives_a_downgrade() -> Iterator[None]:
         return of(self, node, self._reports[node].actor if node in self._reports else actor)
 
     with replaced(MemberLevels, "of", of_any_run):
+        yield
+
+
+@mutant(
+    "upgrades", claims=("test_a_node_that_has_purged_during_an_outage_keeps_its_links_after_a_downgrade",)
+)
+def a_downgrade_hides_a_partial_proof() -> Iterator[None]:
+    """A node reads only the field that 0.4.0 leaves out, and refuses a downgraded peer as an old copy."""
+    with replaced(proof_record, "_last_number", lambda recorded, partial: max(recorded, partial).number):
         yield
 
 

@@ -20,6 +20,7 @@ from sadik.api.overview.buckets import conversion_findings, findings, oversized_
 from sadik.api.overview.events import events_of
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
+from sadik.api.overview.links import broken_links
 from sadik.api.overview.recent import CounterSampler
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.sites import site_findings, sites_of
@@ -168,6 +169,7 @@ class OverviewService:
                     *oversized_findings(by_name),
                     *site_findings(sites, nodes, zones),
                 ],
+                broken_links(self._node.batches.routes.choice.topology, by_name),
             ),
             "layout": {
                 "version": layout.version,

@@ -22,6 +22,7 @@ from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, lo
 from sadik.features.conversions.driver import ConversionProgress
 from sadik.features.operations.backlog import Backlog, backlogs
 from sadik.features.operations.bucket_summaries import keys_by_copies, sample_buckets
+from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.distances import round_trips
 from sadik.node.buckets.registry import ELEMENTS
@@ -100,6 +101,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         conversions: The conversions that it drives.
         limits_hit: ``LimitHits.recent``.
         bottlenecks: ``LoadMonitor.bottlenecks``.
+        refused_links: ``Membership.refusals``.
         buckets, queues: Its largest ones.
     """
 
@@ -144,6 +146,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     conversions: list[ConversionProgress] = []
     backlog: dict[str, Backlog] = {}
     tombstones: int = 0
+    refused_links: dict[NodeId, str] = {}
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -193,6 +196,7 @@ def report(
         conversions=node.conversions.progress(),
         limits_hit=node.limit_hits.recent(),
         bottlenecks=node.load.bottlenecks(),
+        refused_links=node.members.refusals(),
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

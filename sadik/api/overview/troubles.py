@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from sadik.api.disk import Disk
 from sadik.api.overview.buckets import Findings
+from sadik.api.overview.links import BrokenLinks, link_findings
 from sadik.api.resp.cluster_port import machine_of
 from sadik.commands.client_errors import CLUSTER
 from sadik.node.data.memory import FULL
@@ -94,6 +96,7 @@ def troubles(
     replicas: int = 1,
     exact: Sequence[Mapping[str, Any]] = (),
     of_buckets: Iterable[tuple[str, str, str]] = (),
+    links: BrokenLinks = MappingProxyType({}),
 ) -> list[dict[str, str]]:
     """The findings as ``{"level", "text", "advice"}``, the worst first.
 
@@ -113,12 +116,12 @@ def troubles(
         *_missing_quorums(nodes, reports),
         *_memory(reports),
         *_failures(reports),
-        *_down_nodes(nodes, limits.horizon_ms, now_ms),
+        *_down_nodes(nodes, links, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
         *_refills(reports),
         *of_buckets,
         *_shared_hosts(nodes, replicas),
-        *_network_splits(nodes, reports),
+        *link_findings(nodes, links),
         *_cluster_ports(nodes, reports),
         *_clocks(reports, limits.clock_offset_max_ms),
         *_disks(reports),
@@ -289,7 +292,9 @@ def _refusal_sentence(reads: float, writes: float) -> str:
     return text[0].upper() + text[1:]
 
 
-def _down_nodes(nodes: Sequence[Mapping[str, Any]], horizon_ms: int, now_ms: int) -> Findings:
+def _down_nodes(
+    nodes: Sequence[Mapping[str, Any]], links: BrokenLinks, horizon_ms: int, now_ms: int
+) -> Findings:
     down = [one["node"] for one in nodes if one["state"] != "alive" and not _down_processes(one)]
     sites: dict[str, list[str]] = {}
     for one in nodes:
@@ -304,7 +309,9 @@ def _down_nodes(nodes: Sequence[Mapping[str, Any]], horizon_ms: int, now_ms: int
                 "Check the network to the site first. Its nodes may still be taking writes that no other "
                 "site has, so replace them only if they are known to be lost",
             )
-    if down:
+    # Other nodes reach these, so a restart would not help.
+    running = {name for ends, refusal in links.items() if not refusal for name in ends}
+    if down := [name for name in down if name not in running]:
         yield (
             "warning",
             f"{_nodes(down)} {plural(len(down), 'is', 'are')} down",
@@ -367,19 +374,6 @@ def _shared_hosts(nodes: Sequence[Mapping[str, Any]], replicas: int) -> Findings
             f"Replicas of the same keys share a host: {'; '.join(shared)}",
             "Add nodes on other machines. If these nodes are already on separate machines, set --host-label",
         )
-
-
-def _network_splits(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
-    """Nodes that reach fewer members than this node does."""
-    alive = sum(one["state"] == "alive" for one in nodes)
-    for name, one in reports.items():
-        if one["status"]["live_members"] < alive:
-            missed = alive - one["status"]["live_members"]
-            yield (
-                "warning",
-                f"Network partition: node {name} cannot reach {missed} of the live nodes",
-                "Compare `sadik members` on both sides. All nodes must reach each other's --peer address",
-            )
 
 
 def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:

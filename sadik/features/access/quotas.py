@@ -395,7 +395,7 @@ class Quotas:
         """Compute this node's shares; returns True if some quota has become full, or has room again."""
         view, changed = self._node.members.view, False
         # Leave out new replicas while data moves, because they have only a part of their data.
-        holders = [view.nodes[number] for number in view.holders]
+        holders = {view.nodes[number]: number for number in view.holders}
         for node in self._held.keys() - {*holders, self._me}:
             del self._held[node]
         for key, quota in self._quotas.items():
@@ -403,12 +403,25 @@ class Quotas:
                 quota.share = fair_share(quota.requests_max, self._wanted_elsewhere(key))
             if quota.bytes_max:
                 was_full = quota.is_full
-                told = [self._held.get(node, {}).get(key) for node in holders]
-                known = [count for count in told if count is not None]
-                # A node that has not told yet has about as much as the others.
-                quota.held = round(sum(known) * len(holders) / len(known)) if known else 0
+                known = [node for node in holders if key in self._held.get(node, ())]
+                quota.held = sum(self._held[node][key] for node in known)
+                if quota.held and len(known) < len(holders):
+                    quota.held = round(quota.held / self._share_on(quota, [holders[node] for node in known]))
                 changed |= quota.is_full != was_full
         return changed
+
+    def _share_on(self, quota: Quota, numbers: Sequence[int]) -> float:
+        """Return the largest share of a key's replicas that some nodes hold, or 1 if they hold none.
+
+        An average would overstate the usage of buckets that live on these nodes, and refuse their writes.
+        """
+        view, share = self._node.members.view, 0.0
+        for properties in {self._node.buckets.get(name).properties for name in quota.buckets}:
+            targets = view.targets(properties.n)
+            counts = targets.primaries_among(numbers)
+            most = counts[(properties.partition or 0) % len(counts)] if properties.together else counts.max()
+            share = max(share, int(most) / max(1, targets.n))
+        return share or 1.0
 
     def _wanted_elsewhere(self, key: bytes) -> list[int]:
         since_ns = self._clock.monotonic_ns() - _FORGET_NS

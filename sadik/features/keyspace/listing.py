@@ -184,10 +184,7 @@ class BucketLister:
     ) -> BucketPage:
         if (found_bucket := self._buckets.get(bucket)).properties.together:
             # The replicas of other partitions need not be up.
-            view = self._batches.view
-            is_own = np.arange(1 << view.partition_bits) == view.partition_of(
-                digest_in_bucket(found_bucket, b"")
-            )
+            is_own = partitions_of_bucket(found_bucket, self._batches.view)
             only = is_own if only is None else only & is_own
         keys: list[bytes] = []
         size, width = 0, 1
@@ -424,6 +421,13 @@ class BucketLister:
             raise ProtocolError(f"a scan of {request.count} keys")
         found, last, gaps = await self._list_local(request)
         return ScanReply(list(found.values()), last, gaps)
+
+
+def partitions_of_bucket(bucket: Bucket, view: View) -> Partitions:
+    """Return the partitions that can hold keys of a bucket: one with ``together``, and otherwise all."""
+    used = np.full(view.layout.partitions, not bucket.properties.together)
+    used[view.partition_of(digest_in_bucket(bucket, b""))] = True
+    return used
 
 
 def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:

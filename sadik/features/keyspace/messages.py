@@ -56,7 +56,10 @@ class CountRequest(Packed, array_like=True, frozen=True):
 
 
 class CountReply(Packed, array_like=True, frozen=True):
+    """The number of keys. ``is_complete`` is False while the node knows that it has lost data."""
+
     keys: int
+    is_complete: bool = True
 
 
 class ExplainRequest(Packed, array_like=True, frozen=True):

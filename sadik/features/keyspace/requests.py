@@ -1,8 +1,4 @@
-"""Requests on a whole bucket, or on every replica of a key: count and explain.
-
-Counts are approximate, because each node tells the number that it has at that moment. ``listing.py`` lists
-the keys.
-"""
+"""Requests on a whole bucket, or on every replica of a key: count, draw and explain."""
 
 from __future__ import annotations
 
@@ -15,27 +11,25 @@ from sadik.comms.endpoint import Endpoint, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.entropy import Entropy
-from sadik.errors import Unavailable
 from sadik.features.consistent.report import PartitionOwnership, ownership_of, state_of
 from sadik.features.consistent.service import ExactService
 from sadik.features.consistent.voting import nodes_of
+from sadik.features.keyspace.counting import KeyCounter
 from sadik.features.keyspace.listing import BucketLister
 from sadik.features.keyspace.messages import (
-    CountReply,
-    CountRequest,
     ExplainReply,
     ExplainRequest,
     KeyExplanation,
     ReplicaView,
 )
-from sadik.features.keyspace.pauses import outlast_switch
 from sadik.features.keyspace.sampling import KeySampler
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
+from sadik.members.move_reports import MoveReports
 from sadik.members.view import NOBODY
 from sadik.node.buckets.quorum_names import name_of
 from sadik.node.coordinator.batches import Batches
-from sadik.node.data.items import HashedKey, digest_in_bucket
+from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums import selection
@@ -57,6 +51,7 @@ class BucketRequests:
     """Counts and explains buckets across all nodes, and answers such requests of other nodes.
 
     Attributes:
+        count, keys_here: The methods of ``KeyCounter``.
         random_key: ``KeySampler.random_key``.
     """
 
@@ -68,6 +63,7 @@ class BucketRequests:
         hints: HintStore,
         exact: ExactService,
         listing: BucketLister,
+        reports: MoveReports,
         entropy: Entropy,
         timeout_ms: int,
     ) -> None:
@@ -77,46 +73,11 @@ class BucketRequests:
         self._hints = hints
         self._exact = exact.buckets
         self.random_key = KeySampler(listing, store.buckets, lambda: batches.view, entropy).random_key
-        self._counts = Endpoint(
-            peers, Kind.COUNT, CountRequest, CountReply, self._count_here, timeout_ms=timeout_ms
-        )
+        counter = KeyCounter(listing, store, lambda: batches.view, reports, peers, timeout_ms)
+        self.count, self.keys_here = counter.count, counter.keys_here
         self._explanations = Endpoint(
             peers, Kind.EXPLAIN, ExplainRequest, ExplainReply, self._explain_here, timeout_ms=timeout_ms
         )
-
-    async def count(self, bucket: bytes) -> int:
-        """The approximate number of keys in a bucket.
-
-        The number is the stored keys of all nodes that answer, divided by the replicas of a key. Expired keys
-        count until they are removed, and replicas may differ.
-        """
-        await outlast_switch(self._buckets, bucket)
-        view = self._batches.view
-        if view.alone:
-            return self.keys_here(bucket)
-        # While data moves, new replicas have only a part of their keys. So only the nodes of reads count.
-        found = self._buckets.get(bucket)
-        targets, holders = view.targets(found.properties.n, bucket), view.holders
-        if found.properties.together:
-            holders = targets.primaries[view.partition_of(digest_in_bucket(found, b""))].tolist()
-        live = [view.nodes[number] for number in holders if number == view.me or view.up[number]]
-        replies = replies_in(await self._counts.ask_all(live, CountRequest(bucket)))
-        if len(live) - len(replies) >= targets.n > 0:
-            raise Unavailable(f"node {min({*live} - {*replies})} does not answer; nothing was read")
-        counts = [reply.keys for reply in replies.values()]
-        if not counts:
-            raise Unavailable("no node of the layout can be reached")
-        if targets.n == len(holders):
-            return max(counts)
-        return round(sum(counts) * len(holders) / (len(counts) * targets.n))
-
-    def keys_here(self, bucket: bytes) -> int:
-        """Keys of a bucket that this node stores."""
-        found = self._buckets.get(bucket)
-        return self._store.engine.count(found.space) if found.stored else 0
-
-    def _count_here(self, sender: NodeId, request: CountRequest) -> CountReply:
-        return CountReply(self.keys_here(request.bucket))
 
     async def explain(self, bucket: bytes, key: bytes) -> KeyExplanation:
         """The nodes that hold a key, each with the versions it has."""

@@ -34,13 +34,14 @@ from sadik.members.move_reports import changes_of, missing_majority
 from sadik.members.placements import Placement, tokens
 from sadik.members.plan import LayoutPlan
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
+from sadik.node.coordinator.routing import Topology
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 
 log = logging.getLogger("sadik.administration")
 
 _LOSSES_SHOWN: Final = 3
-"""The most buckets that the refusal of a stop names."""
+"""The most buckets, and the most links, that the refusal of a stop names."""
 _MAKE_ROOM: Final = "make room or add a node, or commit with --force"
 
 
@@ -66,12 +67,14 @@ class Administration:
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
         passed_over: Callable[[], Mapping[NodeId, str]],
+        topology: Callable[[], Topology],
         cut_sites: Callable[[list[str]], dict[str, Any]],
         timeout_ms: int,
     ) -> None:
         self.cut_sites = cut_sites
         self._members = members
         self._passed_over = passed_over
+        self._topology = topology
         self._about = about
         self._peers = peers
         self._buckets = buckets
@@ -259,12 +262,19 @@ class Administration:
             raise InvalidRequest(f"node {name} is no member of the cluster")
         members = [one for one in self._members.members() if one["node"] in present]
         down, behind = absences(members, overview, self._peers.limits.extra_ms())
-        not_voting = non_voters(overview)
-        layout = self._members.view.layout
+        not_voting, view, topology = non_voters(overview), self._members.view, self._topology()
+        layout, refusals = view.layout, self._members.refusals()
+        for other, is_up in zip(view.nodes, view.up, strict=True):
+            if other in topology.indirect and not self._peers.is_up(other):
+                down[other] = f"{other} cannot report to {self._members.me}"
+            elif not is_up and other not in topology.indirect:
+                down.setdefault(other, refusals.get(other, f"{other} is starting or stopping"))
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
         buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
         buckets = buckets or {b"0": BucketProperties()}
-        found = losses(name, layout, present - down.keys(), behind, buckets.items(), not_voting)
+        found = losses(
+            name, layout, present - down.keys(), behind, buckets.items(), not_voting, topology.broken
+        )
         lost = [
             f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
             for bucket, what in islice(found, _LOSSES_SHOWN)
@@ -272,6 +282,8 @@ class Administration:
         if lost:
             reasons = not_voting | down | behind
             causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]
+            links = sorted(" and ".join(sorted(ends)) for ends in topology.broken)
+            causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
             raise Unavailable("; ".join([f"stopping {name} leaves {', '.join(lost)}", *causes]))
         return {"node": name, "can_stop": True}
 

@@ -9,6 +9,7 @@ Only a quorum that the stop makes worse counts:
 * **Sites.** With ``each``, every site must keep a majority. With ``local``, it must keep half of its replicas
   up to date, because a witness completes the quorum. A site with one replica is served by another site.
 * **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
+* **Links.** Each remaining node must keep these quorums among the nodes that it has a working link to.
 """
 
 from __future__ import annotations
@@ -85,6 +86,7 @@ def losses(
     behind: Collection[NodeId],
     buckets: Iterable[tuple[bytes, BucketProperties]],
     not_voting: Collection[NodeId] = (),
+    broken: Collection[frozenset[NodeId]] = (),
 ) -> Iterator[tuple[bytes, str]]:
     """Yield each bucket that would lose a quorum if ``node`` stopped, with a text on the remainder.
 
@@ -94,9 +96,31 @@ def losses(
         behind: Nodes that lack acknowledged writes.
         buckets: Names and properties. A name matters only where the layout changes the bucket's N.
         not_voting: Further nodes that lack writes of exact buckets.
-    Cost: two views of the layout, 1 ms each for 1024 partitions and 5 nodes; then 0.1 ms for each bucket.
+        broken: The two ends of each link that is down or refused.
+    Cost: for each distinct set of reachable nodes, two views of the layout (1 ms each for 1024 partitions and
+        5 nodes) and 0.1 ms for each bucket.
     """
     stopping = {name for name in layout.everybody if node in (name, node_of(name))}
+    reachable = [
+        frozenset(up).difference(*(ends - {name} for ends in broken if name in ends))
+        for name in sorted({*up} - stopping)
+    ]
+    unharmed = dict(buckets)
+    for nodes in dict.fromkeys([frozenset(up), *reachable]):
+        for bucket, reason in _losses_among(stopping, layout, nodes, behind, [*unharmed.items()], not_voting):
+            del unharmed[bucket]
+            yield bucket, reason
+
+
+def _losses_among(
+    stopping: set[NodeId],
+    layout: Layout,
+    up: Collection[NodeId],
+    behind: Collection[NodeId],
+    buckets: Iterable[tuple[bytes, BucketProperties]],
+    not_voting: Collection[NodeId],
+) -> Iterator[tuple[bytes, str]]:
+    """Yield the losses of a node that reaches exactly the nodes ``up``."""
     now, then = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
     of_plain, of_exact = (
         [_up_to_date(view, lacking - stopping) for view in (now, then)]

@@ -168,6 +168,24 @@ def test_bytes_are_known_again_after_a_restart() -> None:
     run(story())
 
 
+@pytest.mark.parametrize("copies", ["a=2", "a=1,b=2"])
+def test_a_restart_while_a_site_is_down_does_not_change_the_usage(copies: str) -> None:
+    async def story() -> None:
+        async with cluster(4, zones="aabb", has_limits=True, engine="log") as one:
+            one.node("n1").buckets.set_properties(BUCKET, BucketProperties(n=copies, bytes_max=300_000))
+            await one.pass_s(1)
+            await fill(one, BUCKET, range(20))
+            await one.pass_s(2)
+            await one.kill("n1", "n3", "n4")
+            await one.restart("n1")
+            quotas = quotas_of(one)
+            await one.pass_s(12)
+            for each in quotas:
+                assert each.use(b"b" + BUCKET)["use"]["bytes"] == pytest.approx(202_000, rel=0.02)
+
+    run(story())
+
+
 def test_a_user_holds_what_is_in_the_buckets_that_the_user_may_write() -> None:
     async def story() -> None:
         async with cluster(3, has_limits=True) as one:

@@ -86,7 +86,7 @@ def test_commands_on_a_whole_bucket_outlast_a_frozen_node(command):
 
     reply, left = measure(story, steady(nodes=7))
     if command[0] == b"DBSIZE":
-        assert reply == pytest.approx(len(KEYS), rel=0.2)
+        assert reply == len(KEYS)
     elif command[0] == b"KEYS":
         assert sorted(reply) == sorted(KEYS)
     assert left == (0 if command[0] == b"FLUSHDB" else len(KEYS))

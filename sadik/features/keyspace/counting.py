@@ -1,0 +1,107 @@
+"""Counts the keys of a bucket so that every partition has the same weight.
+
+An engine knows only its total for a bucket. The sum of some nodes' totals includes each partition once for
+each of its replicas among them. If that number is the same for all partitions, as in a healthy cluster, a
+division gives the count. Otherwise the underrepresented partitions are listed, and make up the difference.
+Nothing is extrapolated, because sites and hash tags spread keys unevenly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+
+from sadik.comms.endpoint import Endpoint, replies_in
+from sadik.comms.messages import Kind
+from sadik.comms.peers import Peers
+from sadik.errors import Unavailable
+from sadik.features.keyspace.listing import BucketLister, Partitions, partitions_of_bucket
+from sadik.features.keyspace.messages import CountReply, CountRequest
+from sadik.features.keyspace.pauses import outlast_switch
+from sadik.ids import NodeId
+from sadik.members.move_reports import MoveReports
+from sadik.members.view import Targets, View
+from sadik.node.data.store import Store
+
+_PAGE_KEYS: Final = 1000
+
+
+class KeyCounter:
+    """Counts buckets for clients, and reports this node's totals to other nodes."""
+
+    def __init__(
+        self,
+        listing: BucketLister,
+        store: Store,
+        view: Callable[[], View],
+        reports: MoveReports,
+        peers: Peers,
+        timeout_ms: int,
+    ) -> None:
+        self._listing, self._store, self._buckets = listing, store, store.buckets
+        self._view, self._reports = view, reports
+        self._endpoint = Endpoint(
+            peers, Kind.COUNT, CountRequest, CountReply, self._answer, timeout_ms=timeout_ms
+        )
+
+    async def count(self, bucket: bytes) -> int:
+        """Return the number of keys. Expired keys may count until they are removed, and replicas may differ.
+
+        Raises:
+            Unavailable: No replica of some partition answers.
+        Cost: one round trip, plus a listing of the underrepresented partitions.
+        """
+        while True:
+            await outlast_switch(self._buckets, bucket)
+            if self._view().alone:
+                return self.keys_here(bucket)
+            order = self._buckets.key_order(bucket)
+            count = await self._count(bucket, self._view())
+            # A conversion moves keys between partitions.
+            if order == self._buckets.key_order(bucket):
+                return count
+
+    def keys_here(self, bucket: bytes) -> int:
+        """Return the number of a bucket's keys that this node stores."""
+        found = self._buckets.get(bucket)
+        return self._store.engine.count(found.space) if found.stored else 0
+
+    async def _count(self, name: bytes, view: View) -> int:
+        bucket = self._buckets.get(name)
+        targets, used = view.targets(bucket.properties.n, name), partitions_of_bucket(bucket, view)
+        held = np.bincount(targets.primaries[used].ravel()).tolist()
+        live = {view.nodes[number]: number for number, count in enumerate(held) if count and view.up[number]}
+        replies = replies_in(await self._endpoint.ask_all(live, CountRequest(name)))
+        totals = {live[node]: reply.keys for node, reply in replies.items() if reply.is_complete}
+        if whole := [keys for number, keys in totals.items() if held[number] == used.sum()]:
+            return max(whole)
+        if (lost := used & (targets.primaries_among([live[node] for node in replies]) == 0)).any():
+            raise Unavailable(f"no replica of partition {lost.argmax()} can be reached; nothing was read")
+        usable = [number for number in totals if not self._has_other_keys(view, targets, number)]
+        weights = targets.primaries_among(usable)
+        weight, total = max(1, int(weights[used].max())), sum(totals[number] for number in usable)
+        for lower in range(weight):
+            if (partitions := used & (weights == lower)).any():
+                total += (weight - lower) * await self._count_listed(name, partitions)
+        # Callers take 0 for an empty bucket, so a key that only one replica has must not be rounded away.
+        return max(round(total / weight), min(total, 1))
+
+    def _has_other_keys(self, view: View, targets: Targets, number: int) -> bool:
+        """Return True if a node's total may include partitions that it is fetching or has handed over."""
+        if view.layout.is_settled:
+            return not self._reports.is_whole(view.nodes[number], view.layout.mark)
+        moving = targets.also or targets
+        return bool((moving.primaries_among([number]) > targets.primaries_among([number])).any())
+
+    async def _count_listed(self, bucket: bytes, partitions: Partitions) -> int:
+        count = position = 0
+        while True:
+            keys, position = await self._listing.page_at(bucket, position, _PAGE_KEYS, partitions)
+            count += len(keys)
+            if not position:
+                return count
+
+    def _answer(self, sender: NodeId, request: CountRequest) -> CountReply:
+        return CountReply(self.keys_here(request.bucket), self._listing.is_complete())
