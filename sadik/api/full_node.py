@@ -23,6 +23,7 @@ from sadik.features.consistent.records import ExactRecords
 from sadik.features.consistent.replication import ExactReplication
 from sadik.features.consistent.service import ExactService
 from sadik.features.conversions.driver import Conversions
+from sadik.features.conversions.late_writes import save_late_writes
 from sadik.features.conversions.participant import ConversionParticipant
 from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
@@ -192,6 +193,7 @@ class FullNode(Node):
         self.bucket_changes = BucketChanges(
             members, store, sync, self.keyspace, flusher, records, self.pauses, self.conversions
         )
+        self.buckets.before_switch.subscribe(partial(save_late_writes, self))
         self.add_features(self.pauses, self.conversions)
 
     def _add_caches(self) -> None:

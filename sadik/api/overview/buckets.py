@@ -9,6 +9,7 @@ from urllib.parse import quote
 from sadik.api.full_node import FullNode
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
 from sadik.features.conversions.driver import ConversionProgress
+from sadik.features.conversions.late_writes import LATE_PREFIX
 from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
 from sadik.ids import NodeId, node_of
 from sadik.plurals import counted, duration
@@ -97,7 +98,17 @@ def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
 
 
 def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) -> Findings:
-    """The progress of each conversion. One that cannot go on is an error."""
+    """The progress of each conversion, and the writes that missed one. A blocked conversion is an error."""
+    for name, bucket in node.buckets.by_name.items():
+        if name.startswith(LATE_PREFIX) and not bucket.is_removed:
+            source = name.removeprefix(LATE_PREFIX).rpartition(b".")[0]
+            yield (
+                "warning",
+                f"Bucket {_shown(source)} became strongly consistent without a node that had the only copy "
+                "of some writes. They are kept in a separate bucket",
+                f"After `sadik hints --wait --all`, run `sadik export {_shown(name)}`, "
+                "import the keys that you need, and remove that bucket",
+            )
     told = {one.bucket: one for report in reports.values() for one in report.conversions}
     for name, bucket in node.buckets.converted.items():
         assert bucket.conversion is not None

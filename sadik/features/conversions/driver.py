@@ -314,6 +314,8 @@ class Conversions(Feature):
         bucket = self._buckets.get(name)
         stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
         own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target)
+        if bucket.conversion:
+            own = replace(own, uncopied=bucket.conversion.uncopied)
         if absent and not copies:
             own = replace(own, absent=absent, next_generation=bucket.generation + 1)
         if copies:
@@ -341,7 +343,10 @@ class Conversions(Feature):
         replies = await self._tell(name, own)
         if own.target and any(one.has_records for one in replies.values()):
             raise _Outdated("the bucket has just got its first keys")
-        return self._advance(name, own, ConversionPhase.FILLING)
+        bucket, uncopied = self._buckets.get(name), own.uncopied
+        if own.target and own.absent:
+            uncopied = uncopied.extended(bucket.generation, bucket.floor, own.absent)
+        return self._advance(name, own, ConversionPhase.FILLING, uncopied=uncopied)
 
     async def _copy(self, name: bytes, own: Conversion, floor: int) -> Conversion:
         """Have all members stage a whole copy of a bucket, and switch this node to it."""
@@ -508,9 +513,9 @@ class Conversions(Feature):
         if self._record(name) != own:
             raise Unavailable(_CALLED_OFF)
 
-    def _advance(self, name: bytes, own: Conversion, phase: ConversionPhase) -> Conversion:
+    def _advance(self, name: bytes, own: Conversion, phase: ConversionPhase, **fields: Any) -> Conversion:
         self._check_own(name, own)
-        own = replace(own, phase=phase)
+        own = replace(own, phase=phase, **fields)
         self._buckets.convert(name, own)
         return own
 

@@ -23,7 +23,7 @@ DEFAULTS: Final = BucketProperties()
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of the buckets in which earlier versions keep the keys during a conversion."""
+"""The name prefix of the buckets that hold another bucket's keys because of a conversion."""
 _COMPARED_FIELDS: Final = 7
 """The fields of a ``Conversion`` that version 0.4 knows. The later ones are the same in all phases."""
 
@@ -46,6 +46,28 @@ class ConversionPhase(IntEnum):
     OVER = 5
 
 
+class Uncopied(NamedTuple):
+    """Consecutive conversions of an empty bucket without some members, whose records are still valid.
+
+    Attributes:
+        first, last: The generations before and after these conversions.
+        floor: The latest flush before any of them, which a strongly consistent bucket does not remember.
+        absent: The members that missed any of them.
+    """
+
+    first: _Number = 0
+    last: _Number = 0
+    floor: _Number = 0
+    absent: tuple[NodeId, ...] = ()
+
+    def extended(self, generation: int, floor: int, absent: tuple[NodeId, ...]) -> Uncopied:
+        """Add a conversion from ``generation``. A copy or a removal since the last one starts a new run."""
+        run = self if self.last == generation else Uncopied(generation)
+        return Uncopied(
+            run.first, generation + 1, max(run.floor, floor), tuple(sorted({*run.absent, *absent}))
+        )
+
+
 class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_defaults=True):
     """The latest change of a bucket's placement or kind. Of two records the greater one wins.
 
@@ -58,7 +80,8 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         target: The properties afterwards, as JSON. Empty if the bucket is removed.
         generation: That of the staged copy; 0 if there is none.
         absent: The members that take no part. That is possible only if no keys are copied.
-        next_generation: The bucket gets it if members are absent, so that they drop their records.
+        next_generation: The bucket gets it if members are absent, so that replicas refuse their old digests.
+        uncopied: Each conversion inherits this, because a member may miss several.
     """
 
     stamp: _Number
@@ -70,6 +93,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     generation: _Number = 0
     absent: tuple[NodeId, ...] = ()
     next_generation: _Number = 0
+    uncopied: Uncopied = Uncopied()
 
     @property
     def are_keys_in_spare(self) -> bool:

@@ -72,6 +72,7 @@ class BucketRegistry:
         by_name: The buckets that this node knows.
         on_change: Called with a bucket's name after one of its facts changed, here or elsewhere.
         on_resize: Called after a bucket's N changed.
+        before_switch: Called with a bucket as it is and as it will be. An error prevents the switch.
         on_switch: Called with a bucket as it was and as it is, after its generation has changed.
         retire: Has the engine retire the former space of a truncated bucket with some N, now or soon.
         leaving: Such spaces that the engine has not retired yet.
@@ -102,6 +103,7 @@ class BucketRegistry:
     ) -> None:
         self.on_change: Listeners[[bytes]] = Listeners()
         self.on_resize: Listeners[[]] = Listeners()
+        self.before_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.on_switch: Listeners[[Bucket, Bucket]] = Listeners()
         self.retire = retire or (lambda space, n: engine.retire(space))
         self.leaving, self.newest = leaving, newest
@@ -380,10 +382,13 @@ class BucketRegistry:
     def update(self, bucket: Bucket, **facts: Any) -> int:
         """Change attributes of a stored bucket, and store it; returns the engine's ticket."""
         before = copy(bucket)
-        for name, value in facts.items():
-            setattr(bucket, name, value)
+        if is_switched := facts.get("generation", bucket.generation) != bucket.generation:
+            after = _set_facts(copy(bucket), facts)
+            after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
+            self.before_switch(before, after)
+        _set_facts(bucket, facts)
         properties = bucket.properties
-        is_exact, is_switched = bool(properties.consistent), bucket.generation != before.generation
+        is_exact = bool(properties.consistent)
         conversion, staged = bucket.conversion, before.staged
         if is_switched:
             is_whole = staged.is_prepared and bucket.generation == before.generation + 1
@@ -535,6 +540,12 @@ class BucketRegistry:
         bucket.is_paused = bucket.is_held or bucket.is_braked or bucket.stops_writes
         _set_indexed(self.paused, bucket, belongs=bucket.is_paused)
         _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
+
+
+def _set_facts(bucket: Bucket, facts: dict[str, Any]) -> Bucket:
+    for name, value in facts.items():
+        setattr(bucket, name, value)
+    return bucket
 
 
 def _set_indexed(index: dict[bytes, Bucket], bucket: Bucket, *, belongs: bool) -> None:

@@ -32,7 +32,7 @@ from sadik.node.data.items import Item
 from sadik.node.ranges import digest_range
 from sadik.node.repair.hint_records import Hint, OwnerRange, decode
 from sadik.node.repair.hint_statistics import HintStatistics, OwnerStatistics
-from sadik.storage.engine import ABSENT, DIGEST_BYTES, STORED, Engine
+from sadik.storage.engine import ABSENT, DIGEST_BYTES, STORED, Engine, Entry
 
 log = logging.getLogger("sadik.hints")
 
@@ -194,18 +194,20 @@ class HintStore:
             keys, places = keys[DIGEST_BYTES * taken :], places[DIGEST_BYTES * taken :]
             starts, lengths = starts[8 * taken :], lengths[8 * taken :]
 
-    def add_sets(self, owner: NodeId, items: Sequence[Item]) -> int:
+    def add_sets(self, owner: NodeId, items: Sequence[Item], *, is_only_copy: bool = False) -> int:
         """Keep version sets for ``owner``, merged with those that are kept already. All or none.
 
         The result and the other errors are those of ``add_keys``.
 
+        Args:
+            is_only_copy: The sets are acknowledged and stored nowhere else, so even a full store takes them.
         Raises:
             LimitReached: A merged set exceeds what the format holds.
             CorruptRecord: An item's version set is empty or malformed.
         """
         if not all(one for _, _, one in items):
             raise CorruptRecord("an empty version set")
-        self._merge(self._owner(owner), items, local=False)
+        self._merge(self._owner(owner), items, local=False, forced=is_only_copy)
         return self._ticket
 
     def naming(self, digests: bytes) -> dict[NodeId, list[int]]:
@@ -219,7 +221,7 @@ class HintStore:
                     found.setdefault(owner.owner, []).append(index)
         return found
 
-    def _merge(self, owner: _HintOwner, items: Sequence[Item], *, local: bool) -> None:
+    def _merge(self, owner: _HintOwner, items: Sequence[Item], *, local: bool, forced: bool = False) -> None:
         """Merge items into an owner's hints. With ``local`` the hints include this node's own sets."""
         places = [owner.place(digest) for digest, _, _ in items]
         packed = b"".join(dict.fromkeys(places))
@@ -242,7 +244,8 @@ class HintStore:
                 hints[place], changed[place] = hint, name
         if changed:
             records = [(place, name, hints[place].encode()) for place, name in changed.items()]
-            self._take_room(sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records))
+            size = sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records)
+            self._take_room(size, forced=forced)
             if not self.has_sets:
                 self._prefixes = bytearray(_PREFIXES)
             for place in changed:
@@ -260,16 +263,13 @@ class HintStore:
         if unreadable:
             self.on_sets_lost()
 
-    def _take_room(self, size: int) -> None:
-        if not self._has_room(size):
-            raise LimitReached(f"hints fill the {self._bytes_max} bytes they may have")
-        self._room -= size
-
-    def _has_room(self, size: int) -> bool:
-        if size > self._room:
+    def _take_room(self, size: int, *, forced: bool = False) -> None:
+        if size > self._room and not forced:
             # Ask the engine only when the estimate runs out, because that costs as much as a small batch.
             self._room = self._bytes_max - self._engine.statistics().live_bytes
-        return size <= self._room
+            if size > self._room:
+                raise LimitReached(f"hints fill the {self._bytes_max} bytes they may have")
+        self._room -= size
 
     def _owner(self, node: NodeId) -> _HintOwner:
         """Return the state of an owner. A new one is registered only once it has hints.
@@ -335,6 +335,22 @@ class HintStore:
                         found[hint.digest] = (hint.name, versions.merge(known, hint.set))
                 after = page[-1].digest
         return found
+
+    def sets_with_prefix(self, prefix: bytes) -> Iterator[list[Item]]:
+        """Yield pages of the usable version sets whose names have a prefix, once for each owner."""
+        for owner, page in self._set_pages():
+            named = [
+                it for it in page if it.name.startswith(prefix) and not self.is_void(owner.owner, it.name)
+            ]
+            hints = [_decoded(entry.value, entry.name, entry.digest) for entry in named]
+            yield [(hint.digest, hint.name, hint.set) for hint in hints if hint and hint.set]
+
+    def _set_pages(self) -> Iterator[tuple[_HintOwner, list[Entry]]]:
+        for owner in list(self._owners.values()):
+            after = owner.first
+            while page := self._engine.scan(after, owner.last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
+                after = page[-1].digest
+                yield owner, page
 
     def _read(self, places: Buffer) -> Iterator[tuple[int, Hint | None]]:
         """Yield the index and the hint of each place that has a record. An unreadable hint is None."""
@@ -469,12 +485,9 @@ class HintStore:
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
         """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
-        for owner in list(self._owners.values()):
-            after = owner.first
-            while page := self._engine.scan(after, owner.last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
-                after = page[-1].digest
-                places = [one.digest for one in page if one.name and one.name[1 : 1 + one.name[0]] in buckets]
-                self._end(owner, places, "dropped")
+        for owner, page in self._set_pages():
+            places = [one.digest for one in page if one.name and one.name[1 : 1 + one.name[0]] in buckets]
+            self._end(owner, places, "dropped")
 
     def expire(self) -> bool:
         """Remove hints that are too old, a page at a time; False when there is nothing to do.

@@ -1,0 +1,99 @@
+"""Saves late writes: those that only absent members had when the others converted an empty bucket.
+
+A request may lower W, so a bucket that is empty on all live nodes can have acknowledged writes. Before a node
+switches to the new generation, it stores its records as hints under their new digests. Hinted handoff then
+delivers them, and tombstone proofs and further conversions wait for that.
+
+A strongly consistent bucket cannot merge them. Its clients may have read those keys as missing, and it keeps
+no tombstones to show which ones they have deleted. Its late writes go to a separate bucket for the operator.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from sadik.features.conversions.exact_form import above
+from sadik.ids import NodeId
+from sadik.kernels import typed, versions
+from sadik.node.buckets.facts import ELEMENTS, SPARE_PREFIX, Bucket
+from sadik.node.buckets.properties import BucketProperties
+from sadik.node.data.items import Item, digest_in
+from sadik.node.node import Node
+from sadik.node.ranges import LAST_DIGEST
+
+log = logging.getLogger("sadik.buckets")
+
+LATE_PREFIX: Final = SPARE_PREFIX + b"late."
+"""The name prefix of the buckets that hold the late writes of strongly consistent ones."""
+_NAME_BYTES_MAX: Final = 200
+_PAGE_KEYS: Final = 512
+_PAGE_BYTES: Final = 4 * 1024 * 1024
+
+
+def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
+    """Store a bucket's late writes durably as hints. After a ``StorageError``, the call may be repeated.
+
+    Cost: blocks the event loop for all records that were not flushed, so that no write slips in.
+    """
+    if before.is_exact or after.conversion is None:
+        return
+    uncopied = after.conversion.uncopied
+    if not uncopied.first <= before.generation < after.generation <= uncopied.last:
+        return
+    floor, now_ms = max(before.floor, uncopied.floor, after.floor), core.clock.wall_ms()
+    target, count = after, 0
+    for page in _pages(core, before, floor, with_hints=core.id in uncopied.absent):
+        if not (items := [item for item in page if _is_needed(item[2], floor, now_ms)]):
+            continue
+        if after.properties.consistent or after.life != before.life:
+            target = _late_bucket(core, after)
+            items = [(digest, name, kept) for digest, name, stored in items if (kept := above(stored, floor))]
+        _add_hints(core, target, items)
+        count += len(items)
+    if count:
+        core.hint_sync.sync_now()
+        # A further write by the same actor would supersede the records that have left the data log.
+        core.store.redraw_actor()
+        log.warning("%d records missed a conversion, and go to bucket %s", count, repr(target.name)[1:])
+
+
+def _pages(core: Node, bucket: Bucket, floor: int, *, with_hints: bool) -> Iterator[list[Item]]:
+    """Yield the records that this node holds as a primary, and then those that it holds as a fallback."""
+    is_flushed = floor >= max(bucket.newest, core.buckets.newest())
+    for space in () if is_flushed else (bucket.space, bucket.space | ELEMENTS):
+        after = b""
+        while page := core.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):
+            after = page[-1].digest
+            yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
+    for hinted in core.hints.sets_with_prefix(bucket.prefix) if with_hints else ():
+        yield [item for item in hinted if item[0] == digest_in(bucket, item[1])]
+
+
+def _is_needed(stored: bytes, floor: int, now_ms: int) -> bool:
+    """Return False for a flushed record, and for an expired string that leaves no tombstone."""
+    has_expired = not typed.is_typed(stored) and 0 <= versions.all_gone_at(stored) <= now_ms
+    return versions.stamp_max(stored) > floor and not has_expired
+
+
+def _late_bucket(core: Node, bucket: Bucket) -> Bucket:
+    """Return the bucket for this node's late writes. It has the same N, so the data stays in its sites."""
+    # The name is unique, because the removal of an earlier bucket would hide these records.
+    late = core.buckets.for_merge(b"%b%b.%x" % (LATE_PREFIX, bucket.name[:_NAME_BYTES_MAX], core.store.actor))
+    if not late.stamp:
+        core.buckets.update(late, properties=BucketProperties(n=bucket.n), stamp=1)
+    return late
+
+
+def _add_hints(core: Node, target: Bucket, items: list[Item]) -> None:
+    view = core.members.view
+    by_primary: defaultdict[NodeId, list[Item]] = defaultdict(list)
+    for _, old_name, stored in items:
+        name = target.prefix + old_name[1 + old_name[0] :]
+        digest = digest_in(target, name)
+        for primary in view.owners(view.partition_of(digest), target.n, target.name):
+            by_primary[primary].append((digest, name, stored))
+    for primary, share in by_primary.items():
+        core.hints.add_sets(primary, share, is_only_copy=True)

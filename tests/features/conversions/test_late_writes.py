@@ -1,0 +1,149 @@
+"""Writes that only an absent node had when the other nodes converted a bucket that looked empty."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.api.overview.buckets import conversion_findings
+from sadik.node.buckets.properties import BucketProperties
+from tests.node.cluster import BUCKET, cluster, run
+
+KEYS = [b"key%d" % number for number in range(12)]
+SETS = [b"SET %b late" % key for key in KEYS]
+
+
+async def ask(one, name, command):
+    """Return the last word of a reply."""
+    return (await one.connect(name).call(*command.split())).split()[-1]
+
+
+async def write_alone(one, commands):
+    await one.isolate("n1")
+    await one.pass_s(2)
+    client = one.connect("n1")
+    assert await client.call(*b"SADIK.QUORUM r 1 w 1".split()) == b"+OK\r\n"
+    for command in commands:
+        assert not (await client.call(*command.split())).startswith(b"-")
+
+
+async def convert(one, **properties):
+    await one.node("n2").bucket_changes.set_properties(BUCKET, BucketProperties(**properties))
+
+
+async def bring_back(one):
+    if "n1" not in one.lives:
+        await one.restart("n1", agreed=False)
+    await one.heal()
+    await one.pass_s(5)
+    assert one.no_hints()
+
+
+def late_buckets(one):
+    return [name for name in one.node("n2").buckets.names() if name.startswith(b"sadik.spare.")]
+
+
+@pytest.mark.parametrize(
+    ("count", "kinds", "dies"),
+    [(3, ["together"], True), (6, ["slots"], True), (6, ["tags", "together"], False)],
+)
+def test_late_writes_merge_with_those_after_the_conversion(count, kinds, dies):
+    async def story():
+        async with cluster(count, engine="log") as one:
+            await write_alone(one, [*SETS, b"INCRBY sum 5", b"SADD set a b", b"SET both old"])
+            if dies:
+                one.crash("n1")
+            for kind in kinds:
+                await convert(one, **{kind: True})
+            for command in (b"INCR sum", b"SADD set c", b"SET both new"):
+                await ask(one, "n2", command)
+            await bring_back(one)
+            await one.kill("n1")
+            assert {await ask(one, "n3", b"GET " + key) for key in KEYS} == {b"late"}
+            reads = b"GET sum", b"SCARD set", b"GET both"
+            assert [await ask(one, "n3", read) for read in reads] == [b"6", b":3", b"new"]
+            assert not late_buckets(one)
+
+    run(story())
+
+
+def test_many_late_writes_survive_full_hints_and_a_power_cut_after_the_switch():
+    async def story():
+        async with cluster(3, engine="log") as one:
+            await write_alone(one, [b"MSET" + b"".join(b" %d late" % number for number in range(600))])
+            await convert(one, together=True)
+            node = one.node("n1")
+            node.hints._bytes_max = node.hints._room = 0
+            node.buckets.merge(one.node("n2").buckets.export())
+            node.sync.sync_now()
+            one.crash("n1").power_cut(random.Random(0), "none")
+            await bring_back(one)
+            assert await ask(one, "n3", b"DBSIZE") == b":600"
+
+    run(story())
+
+
+def test_an_increment_right_after_the_switch_does_not_replace_the_late_ones():
+    async def story():
+        async with cluster(3) as one:
+            await write_alone(one, [b"INCRBY sum 5"])
+            await convert(one, together=True)
+            node = one.node("n1")
+            await node.replay.stop()
+            node.buckets.merge(one.node("n2").buckets.export())
+            await write_alone(one, [b"INCR sum"])
+            node.replay.start()
+            await bring_back(one)
+            assert await ask(one, "n3", b"GET sum") == b"6"
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    "steps",
+    ["flush together", "together flush", "flush consistent", "remove together", "together remove slots"],
+)
+def test_flushed_and_removed_keys_stay_gone(steps):
+    async def story():
+        async with cluster(5) as one:
+            changes = one.node("n2").bucket_changes
+            await convert(one, lww=True)
+            await write_alone(one, SETS)
+            await one.pass_s(1)
+            for step in steps.split():
+                if step == "flush":
+                    await changes.flush([BUCKET])
+                elif step == "remove":
+                    assert await changes.remove(BUCKET)
+                else:
+                    await convert(one, **{step: True})
+            await bring_back(one)
+            assert {await ask(one, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
+            assert not late_buckets(one)
+
+    run(story())
+
+
+@pytest.mark.parametrize("is_converted_back", [False, True])
+def test_late_writes_are_kept_beside_a_strongly_consistent_bucket(is_converted_back):
+    async def story():
+        async with cluster(5) as one:
+            await write_alone(one, SETS)
+            await convert(one, consistent=True)
+            await ask(one, "n2", b"SET key0 new")
+            assert await ask(one, "n2", b"DEL key0") == b":1"
+            if is_converted_back:
+                await one.pass_s(5)
+                await convert(one, consistent=False)
+            await bring_back(one)
+            assert {await ask(one, "n1", b"GET " + key) for key in KEYS} == {b"$-1"}
+            (late,), node = late_buckets(one), one.node("n2")
+            for key in KEYS:
+                assert [one.values(name, key, late) for name in one.lives].count([b"late"]) == 3
+            ((_, _, advice),) = conversion_findings(node, {})
+            assert late.decode() in advice
+            assert await node.bucket_changes.remove(late)
+            assert not [*conversion_findings(node, {})]
+
+    run(story())
