@@ -602,6 +602,41 @@ def test_a_fallback_coordinator_commits_writes_whose_names_differ_in_each_run():
     across(story, 4)
 
 
+def test_a_fallback_coordinator_commits_such_writes_after_reading_a_stored_collection():
+    script = """
+        local count = redis.call('scard', KEYS[1])
+        local name = '{' .. KEYS[1] .. '}' .. table.concat(redis.call('time'), '.')
+        return count + redis.call('setnx', name, 1)
+    """
+
+    async def story(sites):
+        await sites.set_bucket(n=2)
+        client = await sites.connect("n1")
+        sites.cut(["n1", "n2"], ["n3", "n4"])
+        await asyncio.sleep(10)
+        for key in KEYS:
+            await client("SADD", key, "member")
+            assert await client("EVAL", script, "1", key) == 2
+
+    at_distance(20, story, nodes=4)
+
+
+def test_a_set_through_another_node_of_the_site_does_not_suppress_an_expired_event():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), **LOCAL)
+        client, subscriber = [await sites.connect(name) for name in sites.at("z0")]
+        await client("CONFIG", "SET", "notify-keyspace-events", "Ex")
+        await subscriber("SUBSCRIBE", "__keyevent@0__:expired")
+        await asyncio.sleep(2)
+        for key in KEYS:
+            await client("SET", key, "1", "PX", "100")
+            await asyncio.sleep(0.11)
+            await client("SET", key, "2")
+            assert (await asyncio.wait_for(subscriber.take(), 5))[-1] == key
+
+    across(story, 4)
+
+
 def test_a_site_that_lags_does_not_announce_the_expiry_of_a_renewed_key():
     async def story(sites):
         await sites.set_bucket(n=copies(1), **LOCAL)

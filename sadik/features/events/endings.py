@@ -102,7 +102,8 @@ class Endings(Feature):
         self._batches, self._routing, self._peers = batches, routing, peers
         self._clock, self._checks = clock, checks
         self.is_on = False
-        self._linked: set[NodeId] = set()
+        # The actor with which each linked node has started.
+        self._linked: dict[NodeId, int] = {}
         self._heard: set[NodeId] = set()
         self._returned_ns: int | None = None
         self._rejoined_ns = 0
@@ -153,7 +154,7 @@ class Endings(Feature):
 
     def _on_link_up(self, peer: Identity) -> None:
         was_cut_off = not is_node_majority([self._batches.node, *self._linked], self._batches.view.nodes)
-        self._linked.add(peer.node)
+        self._linked[peer.node] = peer.actor
         if not self.is_on:
             return
         if was_cut_off:
@@ -162,7 +163,7 @@ class Endings(Feature):
         asyncio.get_running_loop().call_soon(self._send, [peer.node], list(self._reported))
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        self._linked.discard(node)
+        self._linked.pop(node, None)
         self._heard.discard(node)
 
     def _send(self, nodes: list[NodeId], events: list[EventId]) -> None:
@@ -189,6 +190,12 @@ class Endings(Feature):
     def is_per_site(self, bucket: Bucket) -> bool:
         """Return True if each site has its own coordinator for a key."""
         return self._batches.routes.of(bucket) is not self._batches.routes and not bucket.properties.home
+
+    def actors_of_site(self) -> list[int]:
+        """Return the known actors of the other nodes in this site."""
+        view = self._batches.view
+        near = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
+        return [self._linked[node] for node in near if node in self._linked]
 
     def _has_majority(self, bucket: Bucket) -> bool:
         """A node that is cut off may have an old expiry. A site with its own quorums goes on alone."""

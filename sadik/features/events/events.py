@@ -174,14 +174,16 @@ class KeyEvents:
                 self.endings.wait_for(ending)
         elif not is_replaced:
             self.endings.check(ending)
-        elif self._is_own(following) or not self.endings.is_per_site(ending.bucket):
+        elif not self.endings.is_per_site(ending.bucket) or self._is_own(
+            following, *self.endings.actors_of_site()
+        ):
             # Another site's write may be the last of several renewals that this node has missed.
             ending.announce()
 
-    def _is_own(self, stored: bytes) -> bool:
-        """Return True if this node has made the newest write of a version set."""
+    def _is_own(self, stored: bytes, *others: int) -> bool:
+        """Return True if this node or one of some other actors has made the newest write of a version set."""
         writer = max(versions.context(stored), key=lambda one: one[1])[0]
-        return writer in (self._store.actor, versions.ephemeral(self._store.actor))
+        return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
 
     def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
