@@ -65,7 +65,7 @@ def _storage(node: FullNode) -> MetricTable:
         "sadik_storage_keys": (statistics.keys, "Keys in the index, with tombstones."),
         "sadik_tombstones": (
             count_tombstones(node.engine),
-            "Deleted keys and elements that are not purged yet.",
+            "Deleted or flushed keys and elements that are not purged yet.",
         ),
         "sadik_storage_stored_bytes": (statistics.stored_bytes, "Size of the data files."),
         "sadik_storage_live_bytes": (

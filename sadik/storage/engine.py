@@ -367,5 +367,5 @@ class Engine(Protocol):
 
 
 def count_tombstones(engine: Engine) -> int:
-    """The number of records that are flagged dead; O(spaces)."""
+    """The number of records that are flagged dead, or are retired and still in the index."""
     return max(0, engine.statistics().keys - sum(map(engine.count, engine.spaces())))

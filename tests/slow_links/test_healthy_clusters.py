@@ -94,3 +94,16 @@ def test_a_message_reaches_a_subscription_that_is_confirmed() -> None:
         assert await subscriber.take() == ["message", "news", "first"]
 
     at_distance(1500, story)
+
+
+def test_a_partial_proof_completes_at_the_longest_round_trip():
+    async def story(sites):
+        sites.cut(["n4"], ["n1", "n2", "n3"])
+        await asyncio.sleep(30)
+        client = await sites.connect("n1")
+        await client("MSET", *map(str, range(40)))
+        nodes = [sites.cluster.nodes[name].node for name in ("n1", "n2", "n3")]
+        assert any(node.hints.has_sets for node in nodes)
+        await sites.until(lambda: all(it.store.census and it.store.census.proven for it in nodes), "a proof")
+
+    at_distance(1500, story, nodes=4)

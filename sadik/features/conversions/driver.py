@@ -489,7 +489,7 @@ class Conversions(Feature):
     def _dispensable(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
         """The members that are down, if a change without a copy can do without them; otherwise none."""
         members, bucket = self._members, self._buckets.get(name)
-        absent = tuple(sorted(node for node in members.present() - {self._me} if not self._is_up(node)))
+        absent = tuple(sorted(members.absent()))
         if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
             return ()
         down, targets = len({*map(node_of, absent)}), members.view.targets(bucket.properties.n, name)

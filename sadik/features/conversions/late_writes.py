@@ -17,10 +17,9 @@ from typing import Final
 
 from sadik.features.conversions.exact_form import above
 from sadik.ids import NodeId
-from sadik.kernels import typed, versions
 from sadik.node.buckets.facts import ELEMENTS, SPARE_PREFIX, Bucket
 from sadik.node.buckets.properties import BucketProperties
-from sadik.node.data.items import Item, digest_in
+from sadik.node.data.items import Item, digest_in, is_flushed_or_expired
 from sadik.node.node import Node
 from sadik.node.ranges import LAST_DIGEST
 
@@ -46,7 +45,7 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     floor, now_ms = max(before.floor, uncopied.floor, after.floor), core.clock.wall_ms()
     target, count = after, 0
     for page in _pages(core, before, floor, with_hints=core.id in uncopied.absent):
-        if not (items := [item for item in page if _is_needed(item[2], floor, now_ms)]):
+        if not (items := [item for item in page if not is_flushed_or_expired(item[2], floor, now_ms)]):
             continue
         if after.properties.consistent or after.life != before.life:
             target = _late_bucket(core, after)
@@ -70,12 +69,6 @@ def _pages(core: Node, bucket: Bucket, floor: int, *, with_hints: bool) -> Itera
             yield [(entry.digest, entry.name, entry.value) for entry in page if entry.value]
     for hinted in core.hints.sets_with_prefix(bucket.prefix) if with_hints else ():
         yield [item for item in hinted if item[0] == digest_in(bucket, item[1])]
-
-
-def _is_needed(stored: bytes, floor: int, now_ms: int) -> bool:
-    """Return False for a flushed record, and for an expired string that leaves no tombstone."""
-    has_expired = not typed.is_typed(stored) and 0 <= versions.all_gone_at(stored) <= now_ms
-    return versions.stamp_max(stored) > floor and not has_expired
 
 
 def _late_bucket(core: Node, bucket: Bucket) -> Bucket:

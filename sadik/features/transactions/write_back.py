@@ -16,6 +16,7 @@ from sadik.kernels import quorum, versions
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.updates import Failures, by_key
+from sadik.node.data.items import is_flushed_or_expired
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
@@ -30,9 +31,7 @@ def records_to_write_back(transaction: Transaction) -> list[Record]:
         for record in (key, *(key.collection.records if key.collection else ()))
         if record.stored and not (record.changed or record.is_foreign)
         if key not in written or versions.is_dead(record.stored)
-        # Replicas remove flushed and expired values in their own time.
-        if versions.stamp_max(record.stored) > record.floor
-        if not 0 < versions.all_gone_at(record.stored) <= record.now_ms
+        if not is_flushed_or_expired(record.stored, record.floor, record.now_ms)
     ]
 
 

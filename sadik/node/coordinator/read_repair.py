@@ -21,7 +21,7 @@ from sadik.members.view import View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.direct_reads import Differences
 from sadik.node.coordinator.flight import Flight
-from sadik.node.data.items import Item
+from sadik.node.data.items import Item, is_flushed_or_expired
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 
@@ -213,8 +213,7 @@ def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCop
         item = (digest, batch.name(i), merged)
         wanted = versions.fingerprint(digest, merged)
         bucket = flight.bucket(i)
-        # Replicas remove flushed and expired values in their own time, so these may differ.
-        is_past = versions.stamp_max(merged) <= bucket.floor or 0 < versions.all_gone_at(merged) <= now_ms
+        is_past = is_flushed_or_expired(merged, bucket.floor, now_ms)
         # This node keeps a copy only if it is a primary. Another copy would miss all later writes.
         targets = view.targets(bucket.properties.n, bucket.name)
         primaries = targets.primaries[view.partition_of(digest)]

@@ -55,7 +55,7 @@ class Census:
         return is_scanned or digest in self._pinned
 
     def may_purge(self, item: Item, proven: int) -> bool:
-        """Whether a record is a tombstone below a stamp, and replaces nothing that an absent member holds."""
+        """Return True for a tombstone below ``proven`` that replaces nothing on an absent member."""
         digest, name, stored = item
         return (
             versions.is_dead(stored)

@@ -9,7 +9,7 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 import msgspec
 
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets, typed
+from sadik.kernels import digest, packets, typed, versions
 from sadik.kernels.buffers import Hasher
 from sadik.node.buckets.registry import Bucket
 from sadik.storage.engine import DIGEST_BYTES
@@ -79,6 +79,11 @@ def encode_items(items: Sequence[Item], reason: int, owner: bytes = b"") -> byte
 def has_value(view: typed.View) -> bool:
     """Return True if a record holds a string, a counter, or the head of a collection."""
     return bool(view.kind) or view.value is not None or view.total is not None
+
+
+def is_flushed_or_expired(stored: bytes, floor: int, now_ms: int) -> bool:
+    """Return True for a version set that each replica removes in its own time, without a tombstone."""
+    return versions.stamp_max(stored) <= floor or 0 < versions.all_gone_at(stored) <= now_ms
 
 
 def token_of(digest: bytes) -> int:

@@ -31,8 +31,8 @@ _PAGE_HINTS: Final = 256
 _PAGE_BYTES: Final = 1024 * 1024
 _PAGES_IN_FLIGHT: Final = 8
 """One page of hints at a time would not keep up with a busy queue over a slow link."""
-_CALL_NS: Final = 2_000_000_000
-"""A step works this long for each call of the leader."""
+_SLICE_NS: Final = 2_000_000_000
+"""A step starts new pages for this long in each call of the leader. It is no timeout."""
 
 AskPrimary = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
 """Returns another node's ``find_obsolete``."""
@@ -60,7 +60,7 @@ class PartialProofs:
 
     async def take_census(self) -> bool:
         """Scan more records. Returns True once the census is complete."""
-        until_ns = self._now_ns() + _CALL_NS
+        until_ns = self._now_ns() + _SLICE_NS
         while not self._has_census and (began_ns := self._now_ns()) < until_ns:
             if page := self._store.engine.scan(self.census.last, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
                 self.census.add_page(page)
@@ -72,7 +72,7 @@ class PartialProofs:
         """Check more of the version sets that are kept for absent nodes. Returns True after the last one."""
         if proof != self._proof:
             self._proof, self._unchecked = proof, dict.fromkeys(sorted(absent), b"")
-        until_ns = self._now_ns() + _CALL_NS
+        until_ns = self._now_ns() + _SLICE_NS
         while self._unchecked and self._now_ns() < until_ns:
             owner, after = min(self._unchecked.items())
             pages = [HintPage([], after)]

@@ -447,7 +447,7 @@ class HintStore:
         keeper = self._owners.get(owner)
         if keeper is None or (only_sets and not self._engine.count(keeper.set_space)):
             return HintPage([], None)
-        page = self._page(keeper, after, count, bytes_max)
+        page = self._page(keeper, after, count, bytes_max, keeper.set_space if only_sets else 0)
         hints = [
             hint for hint in page.hints if hint.place not in keeper.taken and (hint.set or not only_sets)
         ]
@@ -475,8 +475,9 @@ class HintStore:
 
     def discard_keys(self, digests: Sequence[bytes]) -> None:
         """Remove the hints that only name some removed records. After an error the delivery does so."""
+        packed = b"".join(digests)
         for owner in list(self._owners.values()):
-            found = self._read(kernel.places(len(digests), b"".join(digests), owner.hash))
+            found = self._read(kernel.places(len(digests), packed, owner.hash))
             with suppress(StorageError):
                 places = [
                     hint.place for i, hint in found if hint and not hint.set and hint.digest == digests[i]
@@ -510,9 +511,9 @@ class HintStore:
         # Any old hint that remains is under delivery, so do not search again at once.
         return owner.walk is not None or owner.oldest_ms > now_ms - self._age_ms
 
-    def _page(self, owner: _HintOwner, after: bytes, count: int, bytes_max: int) -> HintPage:
+    def _page(self, owner: _HintOwner, after: bytes, count: int, bytes_max: int, space: int = 0) -> HintPage:
         """Read an owner's next hints. Removes unreadable ones, and expired ones not under delivery."""
-        entries = self._engine.scan(max(after, owner.first), owner.last, count, bytes_max)
+        entries = self._engine.scan(max(after, owner.first), owner.last, count, bytes_max, space)
         due_ms = self._clock.wall_ms() - self._age_ms
         page = HintPage([], entries[-1].digest if entries else None)
         old, unreadable = [], []

@@ -60,6 +60,7 @@ class Members:
         self.on_cancel = Listeners()
         members = SimpleNamespace(view=self.view, present=lambda: self.present)
         members.has_level = lambda level: False
+        members.absent = lambda: self.present - self.up
         self.driver = Conversions(members, self.store, self, self, self, self, self)
         self.buckets.on_change = self.driver.on_bucket
 

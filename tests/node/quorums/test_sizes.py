@@ -38,6 +38,14 @@ def test_needs_come_from_request_bucket_and_cluster(
     assert quorum_sizes_of(properties, options, n) == needs
 
 
+@pytest.mark.parametrize(
+    ("r", "w", "is_needed"),
+    [(2, quorum.EACH, True), (3, quorum.EACH, False), (2, 3, True), (2, 2, False), (quorum.LOCAL, 4, True)],
+)
+def test_write_back_is_needed_if_reads_meet_all_writes_but_not_each_other(r, w, is_needed):
+    assert QuorumSizes(r, w, 0, 0).needs_write_back(4) == is_needed
+
+
 def test_primaries_count_as_replicas() -> None:
     """Where every replica is a primary, the greater number decides."""
     assert QuorumSizes(r=1, w=3, pr=2, pw=1).write == QuorumSizes(r=1, w=1, pr=2, pw=3).write == 3
