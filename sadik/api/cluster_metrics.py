@@ -128,7 +128,7 @@ def _members(node: FullNode) -> MetricTable:
     gossip = node.members.statistics()
     view = node.members.view
     nodes = {*map(node_of, view.nodes)}
-    down = {node_of(name) for name, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+    down = {*map(node_of, view.down)}
     processes = node.administration.processes.names()
     live = 1 + sum(map(node.peers.is_up, processes))
     return {

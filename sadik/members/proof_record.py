@@ -122,7 +122,7 @@ class ProofRecord:
 
     @property
     def purged_here(self) -> int:
-        """The same among the proofs in which this directory took part."""
+        """The timestamp below which this directory may have purged tombstones."""
         return max(self.forgotten.stamp, self.purged_with.get(self._directory, NO_PROOF).stamp)
 
     def told(self) -> GossipedProofs | None:

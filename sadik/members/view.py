@@ -69,6 +69,7 @@ class View:
             layout.
         me: This node's number, -1 when it is not in the layout.
         up: Whether each node can be reached, by number. This node itself always can.
+        down: The names of the nodes that cannot be reached.
         alone: Whether the layout has this node and no other.
         has_one_node: Whether all holders are processes of one node, so that no key has a second replica.
         live_node_count: The number of nodes that are up. The processes of one node count once.
@@ -87,6 +88,7 @@ class View:
         "_shift",
         "_targets",
         "alone",
+        "down",
         "has_one_node",
         "holders",
         "holds_alone",
@@ -123,6 +125,7 @@ class View:
         self.nodes = layout.everybody
         self.me = self.nodes.index(me) if me in self.nodes else -1
         self.up = tuple([name == me or name in up for name in self.nodes])
+        self.down = frozenset(self.nodes).difference(compress(self.nodes, self.up))
         self.alone = self.nodes == (me,)
         self.has_one_node = len({*map(node_of, self.nodes)}) == 1
         self.live_node_count = len({*map(node_of, compress(self.nodes, self.up))})

@@ -44,7 +44,7 @@ class Exclusions:
     def absent(self) -> NodeId:
         """The one node of which all processes are down while all others are up; otherwise empty."""
         view = self._core.batches.view
-        down = {node_of(name) for name, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        down = {*map(node_of, view.down)}
         # A new link counts at once, because the node hears of an exclusion only when its link comes up.
         up = {node_of(name) for name in view.nodes if name == self._peers.node or self._peers.is_up(name)}
         return down.pop() if len(down) == 1 and down.isdisjoint(up) else NodeId("")

@@ -124,10 +124,7 @@ class BucketRequests:
 
     async def _replicas(self, roles: dict[NodeId, str], request: ExplainRequest) -> list[ReplicaView]:
         """What each of some nodes has of a key. A node that does not answer counts as down."""
-        view = self._batches.view
-        down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up} - {
-            self._batches.node
-        }
+        down = self._batches.view.down
         replies = replies_in(
             await self._explanations.ask_all([one for one in roles if one not in down], request)
         )

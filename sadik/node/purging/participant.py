@@ -209,8 +209,7 @@ class ProofParticipant:
         return ""
 
     async def _drain(self) -> str:
-        view, absent = self._members.view, self._members.absent()
-        down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        down, absent = self._members.view.down, self._members.absent()
         if not down <= absent:
             return "does not see all nodes"
         if down.issuperset(self._hints.waiting):

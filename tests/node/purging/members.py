@@ -33,7 +33,7 @@ class Member:
         )
         self.view = SimpleNamespace(
             nodes=["n1", "n2"],
-            up=[True, True],
+            down=set(),
             partition_of=lambda digest: 0,
             owners=lambda *_: ["n1", "n2"],
             targets=lambda n: SimpleNamespace(primaries=np.array([[0, 1]])),

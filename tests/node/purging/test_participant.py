@@ -28,9 +28,9 @@ DISTURBANCES = {
 
 def test_a_drain_needs_all_nodes_and_no_hints():
     member = Member()
-    member.view.up[1] = False
+    member.view.down = {"n2"}
     assert member.ask(ProofStep.DRAIN).waits == "does not see all nodes"
-    member.view.up[1], member.hints.waiting = True, ["n2"]
+    member.view.down, member.hints.waiting = set(), ["n2"]
     assert member.ask(ProofStep.DRAIN).waits == "has hints for node n2"
     member.hints.waiting, member.drain_error = [], Unavailable("n2 is slow")
     assert member.ask(ProofStep.DRAIN).waits == "waits, because n2 is slow"
