@@ -374,9 +374,10 @@ def zone_dies_under_load(
     """Every node of a zone is killed while the others are written to, and comes back."""
     lost = [node for node in cluster.nodes if node.zone == zone]
     left = [node for node in cluster.nodes if node.zone != zone]
+    # Even processes that are killed together close their links in turn. Each loss can fail what is in flight.
+    in_flight = len(lost) * len(left) * 2 * depth
     with Load(left, zone.encode(), connections=2, depth=depth, rate=rate) as load:
         load.wait_for(300)
-        # The nodes die together. Otherwise each death would fail the requests of its own moment.
         for node in lost:
             node.pause()
         for node in lost:
@@ -384,7 +385,7 @@ def zone_dies_under_load(
         dead_s = time.monotonic()
         load.wait_for(count, 300)
         sloppy = sum(node.metric("sadik_sloppy_writes_total") for node in left)
-    assert_only_in_flight(load.failed(), until_s=dead_s, depth=len(left) * 2 * depth)
+    assert_only_in_flight(load.failed(), until_s=dead_s, depth=in_flight)
     assert sloppy > 0
     keys = load.acknowledged()
     for node in left:
@@ -398,7 +399,7 @@ def zone_dies_under_load(
     cluster.wait_ready()
     mended = repair_all(cluster)
     # Writes that were in flight when the zone died may differ, at each pair of replicas.
-    assert mended <= 2 * len(left) * 2 * depth
+    assert mended <= 2 * in_flight
     report(
         f"zone {zone}: {len(keys)} acknowledged, {len(load.failed())} failed in flight, {sloppy:.0f} sloppy; "
         f"equal {took_s:.1f} s after the return; {mended} repairs of what was in flight"
