@@ -140,8 +140,13 @@ class Burst(NamedTuple):
 
 
 def capacity_of(clients: Clients, seconds: float) -> float:
-    clients.run(seconds / 10, clients=60)
-    return max(1, clients.run(seconds / 4, clients=60))
+    """Measure a closed loop, once the servers have worked off what an earlier burst has left."""
+    for _ in range(RECOVERY_MAX_S):
+        clients.outcomes.clear()
+        clients.run(seconds / 6, clients=60)
+        if set(clients.outcomes) == {"ok"}:
+            break
+    return max(1, clients.run(seconds / 2, clients=60))
 
 
 def burst(
