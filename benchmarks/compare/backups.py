@@ -95,7 +95,7 @@ def digest_of(backup: str) -> str:
 
 
 def children_s() -> float:
-    """Processor time of the commands that have ended."""
+    """CPU time of the commands that have ended."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 
@@ -114,7 +114,7 @@ def measure_restore(directory: str, keys: int) -> None:
         is_equal = digest_of(f"{other}/again") == digest_of(backup)
     print(f"{keys:,} keys of three nodes are in five after {took_s:.1f} s: {keys / took_s:,.0f}/s")
     print(
-        f"that took {worked_s:.1f} s of processor time; the content is {'equal' if is_equal else 'NOT EQUAL'}"
+        f"that took {worked_s:.1f} s of CPU time; the content is {'equal' if is_equal else 'NOT EQUAL'}"
     )
 
 

@@ -5,7 +5,7 @@ in flight, on random keys, and each condition holds. Sadik gets ``SET key x IFEQ
 gets a prepared ``UPDATE ... IF``, and uses its faster Paxos (v2). Cassandra first warms up, because Java
 compiles its code while it runs.
 
-Cassandra's client is in Python and takes a share of the cores. So the table also has the processor time of
+Cassandra's client is in Python and takes a share of the cores. So the table also has the CPU time of
 the nodes alone. The script needs Java 17, Maven, which fetches Cassandra, and the extra ``bench``.
 
     python -m benchmarks.compare.cassandra_conditions [--rounds 3] [--seconds 5] [--warm-up 90]
@@ -130,7 +130,7 @@ def updater(session: Session) -> Callable[[float], int]:
 
 
 def measure(run: Callable[[], float], processes: list[int]) -> tuple[float, float]:
-    """Updates a second, and microseconds of the nodes' processor time for each."""
+    """Updates a second, and microseconds of the nodes' CPU time for each."""
     began_s, before_s = time.monotonic(), sum(processor_seconds(processes))
     count = run()
     return count / (time.monotonic() - began_s), (sum(processor_seconds(processes)) - before_s) / count * 1e6

@@ -7,7 +7,7 @@ the plain ports and on the ports for Redis Cluster in turn:
 - ``redis-benchmark --cluster`` of Redis 7.0 uses one slot of each node, so a node works with only two others.
   On the plain ports one ``redis-benchmark`` runs for each node, with as many connections and requests in all.
 
-Processor time is that of all nodes together, by operation. Ratios are those of one round, and their median
+CPU time is that of all nodes together, by operation. Ratios are those of one round, and their median
 counts.
 
 Not measured: a network, many cores.
@@ -53,7 +53,7 @@ _PASSED = re.compile(rb'sadik_forwarded_operations_total{direction="out"} (\S+)'
 
 
 class Run(NamedTuple):
-    """Processor time of an operation, and the share of operations that a node has passed on."""
+    """CPU time of an operation, and the share of operations that a node has passed on."""
 
     us: float
     passed: float
@@ -139,7 +139,7 @@ def compare(nodes: int, connections: int, rounds: int, seconds: float) -> Table:
 
 
 def maps(count: int = 100, partitions: int = 1024) -> Table:
-    """Size of each form of the map, and the processor time to make it from a view."""
+    """Size of each form of the map, and the CPU time to make it from a view."""
     nodes = tuple(
         LayoutNode(NodeId(f"n{number:03}"), f"h{number}", "default", 100) for number in range(count)
     )

@@ -5,7 +5,7 @@ N=3, R=2, W=2, ``--sync interval``; 100-byte values, 16-byte keys, 100,000 of th
 over all nodes. Each round starts a cluster of each size, the other way round every other time, fills it, and
 loads it with SETs and GETs, alone and sixteen at a time. With ``--updates`` the load is five kinds of
 updates, in pipelines of sixteen. Each round divides the rate of a size by the rate of the first size.
-The table has the median of these ratios, and the processor time that all nodes spend on one operation.
+The table has the median of these ratios, and the CPU time that all nodes spend on one operation.
 
 More nodes on the same cores cannot do more: a ratio of 1 says that an operation costs the same whatever the
 size. Not measured: a network, many cores.
@@ -40,7 +40,7 @@ UPDATING = [
 
 
 class Run(NamedTuple):
-    """Operations a second, and processor time of an operation in user space and in the system."""
+    """Operations a second, and CPU time of an operation in user space and in the system."""
 
     per_second: float
     user_us: float

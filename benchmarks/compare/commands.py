@@ -1,6 +1,6 @@
 """Question: what does each command with keys cost? Sadik beside redis-server with as many copies.
 
-The figure is the processor time of all servers for one request, which is steadier than throughput on a shared
+The figure is the CPU time of all servers for one request, which is steadier than throughput on a shared
 machine. Fifty connections go to the first node, each with ``--depth`` requests in flight. Durability is that
 of servers.py. The node's own table names the commands, and command_examples.py has a request for each.
 A command with keys that has no example is an error. ``--common`` takes 24 usual requests instead.
@@ -64,7 +64,7 @@ class Side:
     is_redis: bool
 
     def used_at_rest_s(self) -> float:
-        """The processor time so far, read as soon as the servers are nearly idle."""
+        """The CPU time so far, read as soon as the servers are nearly idle."""
         deadline, used_s = time.monotonic() + REST_MAX_S, processor_s(self.processes)
         while True:
             time.sleep(REST_S)
@@ -97,14 +97,14 @@ class Runs:
         self._count = REQUESTS_MIN
 
     def warm_up(self, seconds: float) -> None:
-        """Fill the keys, and find the number of requests that take about so much processor time."""
+        """Fill the keys, and find the number of requests that take about so much CPU time."""
         for requests, replies in self._requests.contents():
             self._loads.send(self._side.port, requests, FILL_DEPTH, replies)
         wanted = int(seconds * 1e6 / self.cost_us())
         self._count = max(REQUESTS_MIN, min(wanted, PREPARED_MAX if self._before else REQUESTS_MAX))
 
     def cost_us(self) -> float:
-        """One run; the processor time of a request."""
+        """One run; the CPU time of a request."""
         port, line, numbers = self._side.port, self._requests.line, self._requests.draw(self._count)
         if self._before:
             needed = self._requests.encode(self._before, numbers)
@@ -157,11 +157,11 @@ def measure(loads: Loads, ours: Side, theirs: Side, options: argparse.Namespace)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="The processor time of each command, beside Redis")
+    parser = argparse.ArgumentParser(description="The CPU time of each command, beside Redis")
     parser.add_argument("--nodes", type=int, default=1, help="Redis gets as many copies, but at most three")
     parser.add_argument("--depth", type=int, default=16, help="requests in flight on each connection")
     parser.add_argument("--rounds", type=int, default=1, help="the median counts")
-    parser.add_argument("--seconds", type=float, default=0.25, help="processor time of one run")
+    parser.add_argument("--seconds", type=float, default=0.25, help="CPU time of one run")
     parser.add_argument("--common", action="store_true", help="24 usual requests, not all commands")
     parser.add_argument("--only", nargs="+", type=str.upper, metavar="NAME", help="these commands alone")
     parser.add_argument("--base-port", type=int, default=SADIK_PORT, help="Sadik's first; Redis is 3 below")

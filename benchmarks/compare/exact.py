@@ -2,7 +2,7 @@
 
 Connections and keys are those of servers.py. A *plain* client sends any key to any node, so
 two of three requests in the exact bucket are passed on. A *cluster* client sends each key to its owner.
-The table gives the processor time that the three nodes together spend on one operation.
+The table gives the CPU time that the three nodes together spend on one operation.
 
 The pause is the longest time without an answer for a client that increments keys of all partitions, while one
 node is killed under load. All numbers that clients get are checked.
@@ -66,7 +66,7 @@ def ports_for(client: str, ports: list[int], directory: str) -> Iterator[list[in
 def measure(
     loads: Loads, cluster: tuple[list[int], list[int]], load: str, depth: int, client: str, directory: str
 ) -> tuple[float, float]:
-    """Operations a second, and microseconds of processor time for each."""
+    """Operations a second, and microseconds of CPU time for each."""
     ports, processes = cluster
     with ports_for(client, ports, directory) as targets:
         before_s = sum(processor_seconds(processes))

@@ -2,7 +2,7 @@
 
     python -m benchmarks.compare.failures [FAULT...] [--valkey PROGRAM] [--plot FILE] [--seconds 5]
 
-Clients send 600 requests a second at fixed times: GET, SET, INCR, HSET, LPUSH, and locks in an exact bucket.
+Clients send 600 requests per second on schedule: GET, SET, INCR, HSET, LPUSH, and locks in an exact bucket.
 A request is late if it fails, or ends more than 50 ms after it was due. With ``--valkey`` a Valkey Cluster of
 three masters and three replicas gets the same load, and the faults that it shares. Its node timeout is 2 s.
 ``--plot`` draws the latency through the fault ``freeze``. A broken link needs network namespaces.

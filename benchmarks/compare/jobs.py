@@ -2,7 +2,7 @@
 
 First one client sends scripts of 1,000 commands to one node. The figure is the time until the answer. Then
 BullMQ adds 5,000 plain jobs at the first of three nodes, and one worker runs them, ten at a time. The figure
-is the processor time of all servers for one job. Both are medians of the rounds.
+is the CPU time of all servers for one job. Both are medians of the rounds.
 
 The nodes have default settings. BullMQ is fetched with npm, in the version that the tests use.
 
@@ -75,7 +75,7 @@ def bullmq() -> Iterator[Path]:
 
 
 def job_ms(program: Path, jobs: int, side: Side, _round_number: int) -> float:
-    """The processor time for a job. The jobs of earlier rounds stay in the queue as completed ones."""
+    """The CPU time for a job. The jobs of earlier rounds stay in the queue as completed ones."""
     before_s = side.used_at_rest_s()
     command = ["node", str(program), str(side.port), "plain", str(jobs)]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -111,7 +111,7 @@ def main() -> None:
     if options.only != "scripts":
         with bullmq() as program, both_sides(options.nodes, options.base_port) as sides:
             measure = partial(job_ms, program, options.jobs)
-            table.add_row(*compare("a job of BullMQ, processor time", measure, sides, options.rounds))
+            table.add_row(*compare("a job of BullMQ, CPU time", measure, sides, options.rounds))
     Console().print(table)
 
 

@@ -1,4 +1,4 @@
-"""Question: which library takes the processor time of a SET? Clusters of several sizes under ``perf``.
+"""Question: which library takes the CPU time of a SET? Clusters of several sizes under ``perf``.
 
 The load is that of cluster_sizes.py, with one request in flight on each connection. ``perf`` must be
 installed, and must be allowed to sample the kernel. The allocator of the C library counts with the
@@ -59,7 +59,7 @@ def measure(nodes: int, connections: int, seconds: float) -> tuple[float, Counte
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="The processor time of a SET, by library")
+    parser = argparse.ArgumentParser(description="The CPU time of a SET, by library")
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 6])
     parser.add_argument("--connections", type=int, default=60)
     parser.add_argument("--seconds", type=float, default=4.0)

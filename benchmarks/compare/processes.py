@@ -5,7 +5,7 @@ shapes, on this machine, now. The shape 3x4 is three nodes of four processes.
 three nodes have N=3, R=2, W=2. A *cluster* client sends each key to the process that CLUSTER SLOTS names. A
 *plain* client sends any key to the nodes' own ports. Each round starts a cluster of each shape, the other way
 round every other time. Ratios are those of one round to the first shape with as many nodes, and their median
-counts. Processor time is that of all processes together, by operation.
+counts. CPU time is that of all processes together, by operation.
 
 The same connections make smaller batches in more processes. ``--each`` gives each process the same number, as
 on a larger machine with as much more load.
@@ -63,7 +63,7 @@ class Shape(NamedTuple):
 
 
 class Run(NamedTuple):
-    """Operations a second, and the processor time of one."""
+    """Operations a second, and the CPU time of one."""
 
     per_second: float
     processor_us: float

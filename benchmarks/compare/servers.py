@@ -72,7 +72,7 @@ class Loads:
     def run(
         self, ports: list[int], mode: str, depth: int, *, keys: int = KEYS, rate: float = 0.0, seed: int = 0
     ) -> Figures:
-        """One run at ``rate`` requests a second, or at full speed. One seed always draws the same keys."""
+        """One run at ``rate`` requests per second, or at full speed. One seed always draws the same keys."""
         command = [self._program, ",".join(map(str, ports)), str(self._connections), str(self._seconds)]
         command += [str(depth), str(VALUE_BYTES), str(keys), mode, str(seed)]
         environment = {name: text for name, text in os.environ.items() if name not in ("RATE", "PROTO")}
@@ -201,7 +201,7 @@ def resident_bytes(pid: int) -> int:
 
 
 def processor_s(processes: Iterable[int]) -> float:
-    """The processor time that these processes have used, with all their threads."""
+    """The CPU time that these processes have used, with all their threads."""
     total = 0
     for pid in processes:
         # Linux numbers the processor clock of a process in this way; see clock_getcpuclockid(3).

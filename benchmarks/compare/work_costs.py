@@ -1,7 +1,7 @@
 """Question: what does each kind of work cost a real node, and does a simulated node with these costs agree?
 
 Real clusters of one and of three nodes get loads of several shapes. Least squares then fit the `Costs` of
-`sadik.sim.work` to their processor times and their counters. At last real and simulated clusters get the same
+`sadik.sim.work` to their CPU times and their counters. At last real and simulated clusters get the same
 loads: as much as 50 connections can send, and 50, 80 and 95 % of that.
 
 The load generator has a core of its own, and so has each node if there are enough. Otherwise all nodes share

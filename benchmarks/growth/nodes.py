@@ -1,6 +1,6 @@
 """Nodes on an event loop whose turns are timed, in a thread of this process, and a client for them.
 
-Times are processor time of that thread, so what else the machine does counts little. A *turn* is what the
+Times are CPU time of that thread, so what else the machine does counts little. A *turn* is what the
 loop does from one wait for events to the next: as long as it takes, every client waits.
 """
 
@@ -50,7 +50,7 @@ class Nodes:
 
     Attributes:
         serving: The nodes. Touch them in ``run`` only.
-        start_s: Processor time that starting them took.
+        start_s: CPU time that starting them took.
     """
 
     def __init__(self, directory: str, count: int = 1, **options: Any) -> None:
@@ -134,7 +134,7 @@ class Nodes:
             time.sleep(0.005)
 
     def processor_s(self) -> float:
-        """Processor time of the event loop's thread."""
+        """CPU time of the event loop's thread."""
         return float(self.run(time.thread_time))
 
     def longest_s(self, work: Callable[[], object]) -> float:
@@ -144,7 +144,7 @@ class Nodes:
         return float(self.run(lambda: self._selector.longest_s))
 
     def took_s(self, work: Callable[[], object]) -> float:
-        """Processor time of the nodes while ``work`` was done by this thread."""
+        """CPU time of the nodes while ``work`` was done by this thread."""
         began_s = self.processor_s()
         work()
         return self.processor_s() - began_s

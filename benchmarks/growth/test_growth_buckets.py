@@ -1,6 +1,6 @@
 """Costs of a change of one bucket on three nodes with many buckets.
 
-The nodes share one event loop in this process (``nodes.py``), so processor time is that of all three,
+The nodes share one event loop in this process (``nodes.py``), so CPU time is that of all three,
 until each of them knows of the change and some rounds of gossip have passed.
 """
 
@@ -22,7 +22,7 @@ MS = 1000.0
 
 @cache
 def measured(buckets: int, change: str) -> dict[str, float]:
-    """Processor time of one change, and the longest turn of the event loop in it; medians, in ms."""
+    """CPU time of one change, and the longest turn of the event loop in it; medians, in ms."""
     with Nodes("", 3, engine="memory", gossip_interval_ms=GOSSIP_MS) as nodes, nodes.client() as client:
         registries = [one.node.buckets for one in nodes.serving]
 

@@ -1,6 +1,6 @@
 """Costs of many clients, and of commands beside GET and SET.
 
-A real node process; the processor time of its event loop is read from the system.
+A real node process; the CPU time of its event loop is read from the system.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterNode]:
 
 
 def processor_s(node: ClusterNode) -> float:
-    """Processor time of the main thread."""
+    """CPU time of the main thread."""
     return int(Path(f"/proc/{node.pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 def command_us(node: ClusterNode, words: tuple[bytes, ...], rounds: int = 40) -> float:
-    """Processor time of a command that 20 clients send 16 at a time."""
+    """CPU time of a command that 20 clients send 16 at a time."""
     clients = [Client(node.resp_port) for _ in range(20)]
     times = []
     for turn in range(rounds):

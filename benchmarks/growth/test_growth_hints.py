@@ -50,7 +50,7 @@ def deliver(hints: HintStore) -> None:
 
 def test_hints_for_fields_of_one_hash(tmp_path: Path, growth: Growth) -> None:
     def each_us(count: int) -> dict[str, float]:
-        """Processor time for each, step by step."""
+        """CPU time for each, step by step."""
         times_s = [time.process_time()]
         engine, hints = opened(str(tmp_path / str(count)))
         for first in range(0, count, BATCH):

@@ -214,7 +214,7 @@ def _report(summary: Summary, first_seed: int) -> str:
         )
     outcome = f"{len(summary.failed)} failed" if summary.failed else "no violation"
     seeds = f"{counted(summary.seeds, 'seed')} from {first_seed}"
-    lines.append(f"{seeds} in {summary.cpu_s:.0f} s of processor time: {outcome}")
+    lines.append(f"{seeds} in {summary.cpu_s:.0f} s of CPU time: {outcome}")
     return "\n".join(lines)
 
 

@@ -40,7 +40,7 @@ def sim(capsys, monkeypatch, tmp_path):
 
 def test_a_campaign_goes_on_after_the_seeds_that_have_passed(sim, tmp_path):
     code, text = sim("campaign", "--first-seed", 10, "--seeds", 2, "--passed", "passed.json")
-    assert (code, text.splitlines()[-1]) == (0, "2 seeds from 10 in 0 s of processor time: no violation")
+    assert (code, text.splitlines()[-1]) == (0, "2 seeds from 10 in 0 s of CPU time: no violation")
     assert "law 4 one order gives way in 1 seed, such as 11: twice" in text
     code, text = sim("campaign", "--seeds", 5, "--passed", "passed.json", "--fail-fast")
     assert code == 1
@@ -117,7 +117,7 @@ def test_a_campaign_reports_seeds_that_spin_die_or_raise_and_continues(sim, monk
     assert "in misbehave" in spun
     assert "killed by signal 9" in died
     assert 'raise KeyError("lost")' in raised
-    assert "6 seeds from 0 in 0 s of processor time: 3 failed" in text
+    assert "6 seeds from 0 in 0 s of CPU time: 3 failed" in text
 
 
 @pytest.mark.deep
