@@ -156,7 +156,12 @@ class Nemesis(Faults):
         trial = self._trial
         obstacle = await self._retire() or await self.operator.wait_recovered()
         sloppy = trial.sloppy, *trial.strayed.values()
-        if not obstacle and (repairs or self._loser or any(periods.is_open for periods in sloppy)):
+        repairs = repairs or bool(self._loser) or any(periods.is_open for periods in sloppy)
+        trial.severed.close(trial.now_ms())
+        if trial.strayed and not (obstacle or self._loser):
+            # A site must catch up without an operator's repair.
+            self._end_strays()
+        if not obstacle and repairs:
             obstacle = await self.operator.repair()
         if obstacle:
             trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
@@ -166,12 +171,17 @@ class Nemesis(Faults):
         for bucket in self._removed_buckets:
             if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:
                 trial.report(Law.GONE, f"the removed bucket {bucket} still has its key")
-        for periods in (trial.troubled, *sloppy, trial.split, trial.muted, *trial.cut_off.values()):
+        for periods in (trial.troubled, trial.sloppy, trial.split, trial.muted, *trial.cut_off.values()):
             periods.close(trial.now_ms())
         if trial.strayed:
-            self._outages.note_relinked()
-            self._outages.judge_sites()
+            self._end_strays()
         return True
+
+    def _end_strays(self) -> None:
+        for periods in self._trial.strayed.values():
+            periods.close(self._trial.now_ms())
+        self._outages.note_relinked()
+        self._outages.judge_sites()
 
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
         """Make the copies that the episode brings back, so that clients can change their keys meanwhile."""
@@ -198,6 +208,9 @@ class Nemesis(Faults):
             self._harms.append(act.kind)
             if self._loser:
                 self._outages.note_loss()
+        trial.severed.close(trial.now_ms())
+        if act.kind == "cut_site" and not trial.troubled.is_open:
+            trial.severed.open(trial.now_ms())
         trial.troubled.open(trial.now_ms())
         if act.kind in _MUTING:
             trial.muted.open(trial.now_ms())

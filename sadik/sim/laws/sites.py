@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import permutations
 from typing import Any, Final
 
-from sadik.sim.laws.plan import Act, BucketPlan, TrialPlan
+from sadik.sim.laws.plan import Act, BucketPlan, Episode, TrialPlan
 from sadik.sim.laws.trial import Trial
 
 SHAPES: Final = ((4, 2), (4, 2), (4, 2), (5, 2), (5, 2), (3, 3), (5, 3), (6, 2), (6, 3))
@@ -16,6 +16,8 @@ SHAPES: Final = ((4, 2), (4, 2), (4, 2), (5, 2), (5, 2), (3, 3), (5, 3), (6, 2),
 _LOCAL: Final = {"r": "local", "w": "local"}
 _KINDS: Final = {"one site": 5, "home": 4, "all sites": 1, "each": 2, "majority": 2, "majority at home": 1}
 _ACTS: Final = ("cut_site", "cut_site", "thin_link", "move_home")
+_FAILBACK_SHARE: Final = 0.4
+"""The share of the trials that begin with a cut between sites, which no other fault can excuse."""
 
 
 def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
@@ -29,9 +31,13 @@ def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         for one in plan.episodes
     ]
     sites = [f"z{number}" for number in range(plan.sites)]
-    return replace(
-        plan, buckets=tuple(_place(rng, one, sites) for one in plan.buckets), episodes=tuple(episodes)
-    )
+    buckets = [_place(rng, one, sites) for one in plan.buckets]
+    if rng.random() < _FAILBACK_SHARE and not plan.absent:
+        properties: dict[str, Any] = {"n": dict.fromkeys(sites, 2), "home": rng.choice(sites)}
+        properties |= _LOCAL if rng.random() < 0.9 else {"consistent": True}
+        buckets.append(BucketPlan("desk", ("tickets",), properties=properties))
+        episodes.insert(0, Episode((Act("cut_site", 0, rng.getrandbits(30)),), settles=rng.random() < 0.7))
+    return replace(plan, buckets=tuple(buckets), episodes=tuple(episodes))
 
 
 def _place(rng: random.Random, bucket: BucketPlan, sites: list[str]) -> BucketPlan:

@@ -48,6 +48,10 @@ class Periods:
     def is_open_since(self, start_ms: float) -> bool:
         return self.is_open and self.spans[-1][0] <= start_ms
 
+    def covers(self, start_ms: float, end_ms: float) -> bool:
+        """Return True if one period contains the given one."""
+        return any(first <= start_ms and end_ms <= last for first, last in self.spans)
+
     def meets(self, start_ms: float, end_ms: float) -> bool:
         """Whether any period overlaps with the given one."""
         return any(first <= end_ms and start_ms <= last for first, last in self.spans)
@@ -69,6 +73,8 @@ class Trial:
         split: The periods in which even an update may miss another one, because fallbacks may answer for most
             of a key's primaries, or a replica has lost its data.
         strayed: By bucket with ``local`` quorums, the periods in which those may not intersect.
+        severed: The periods in which a cut between sites, or its end, is the only fault. No site fails over
+            after such a period has begun, so a client that stays with its node sees all its writes since.
         sites: The site of each machine; empty without sites.
         leavers: The nodes that have been told to leave the layout at any time.
         muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
@@ -92,7 +98,7 @@ class Trial:
         self.is_over = False
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
-        self.muted = Periods()
+        self.muted, self.severed = Periods(), Periods()
         self.strayed = {one.name: Periods() for one in plan.buckets if one.properties.get("r") == "local"}
         self.sites: dict[str, str] = {}
         self.leavers: set[str] = set()

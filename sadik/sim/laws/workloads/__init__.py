@@ -20,11 +20,12 @@ from sadik.sim.laws.workloads.queues import Bursts, ConsumerGroup, NumberedQueue
 from sadik.sim.laws.workloads.rankings import Rankings
 from sadik.sim.laws.workloads.sessions import Sessions
 from sadik.sim.laws.workloads.tenants import Tenants
+from sadik.sim.laws.workloads.tickets import Tickets
 from sadik.sim.laws.workloads.workload import Workload
 
 _ALL: Final[tuple[type[Workload], ...]] = (
     *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
     *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
-    *(Commands, Drafts, Flushes, Journals, Orders, Bursts),
+    *(Commands, Drafts, Flushes, Journals, Orders, Tickets, Bursts),
 )
 WORKLOADS: Final = {one.name: one for one in _ALL}
