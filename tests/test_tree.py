@@ -88,6 +88,7 @@ EVENT_LOOP_FILES = (
     "node/takeover/service.py",
     "node/coordinator/policy_selector.py",
     "node/coordinator/waking.py",
+    "features/keyspace/failback.py",
     "features/keyspace/pauses.py",
     "features/keyspace/flushing.py",
     "features/transactions/calls.py",

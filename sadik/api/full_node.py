@@ -29,6 +29,7 @@ from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.notices import ChangeNotices
+from sadik.features.keyspace.failback import Failback
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.listing import BucketLister
 from sadik.features.keyspace.one_coordinator import OneCoordinator
@@ -184,7 +185,9 @@ class FullNode(Node):
             timeout_ms,
             before_reply=lambda name: self.conversions.yield_to_driver(name),
             running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
+            give_back=self.takeover.give_back,
         )
+        self.add_workers(Failback(batches, self.buckets, self.takeover, self.pauses))
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
         participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)
         self.conversions: Conversions = Conversions(

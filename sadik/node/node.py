@@ -294,7 +294,7 @@ class Node:
             links=self.transport,
             waking=self.waking,
             load=self.load,
-            is_complete=lambda: self.exchange.is_complete,
+            is_complete=lambda: self.exchange.has_caught_up,
             stored=self.cluster_state.stored,
             store=self.cluster_state.store,
         )

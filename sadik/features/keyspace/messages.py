@@ -124,12 +124,16 @@ class PauseRequest(Packed, array_like=True, frozen=True):
         facts: Facts of the bucket in the format of gossip, which the node merges first; ``b""`` for none.
         holds: The node is to hold back the writes of its clients. A plain request ends that.
         repairs: The node is to run a round of anti-entropy.
+        returning: In a failback, the stale nodes. A hold with ``facts`` gives them their keys back.
+        spared: The nodes that only wait for their requests in flight, and hold nothing back.
     """
 
     bucket: bytes
     facts: bytes = b""
     holds: bool = False
     repairs: bool = False
+    returning: tuple[NodeId, ...] = ()
+    spared: tuple[NodeId, ...] = ()
 
 
 class PauseReply(Packed, array_like=True, frozen=True):

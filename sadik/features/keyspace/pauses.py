@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from sadik.comms.endpoint import Endpoint, all_replies, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
@@ -46,6 +48,7 @@ class WritePauses(Feature):
     Args:
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
         running: Gives this node and all that any path of links leads to.
+        give_back: ``Takeover.give_back``.
     """
 
     def __init__(
@@ -60,8 +63,9 @@ class WritePauses(Feature):
         timeout_ms: int,
         before_reply: Callable[[bytes], Awaitable[None]],
         running: Callable[[], set[NodeId]],
+        give_back: Callable[[bytes, Collection[NodeId]], Awaitable[None]],
     ) -> None:
-        self._before_reply, self._running = before_reply, running
+        self._before_reply, self._running, self._give_back = before_reply, running, give_back
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -148,31 +152,35 @@ class WritePauses(Feature):
         In the pause of a conversion each node answers when its requests have ended.
         Raises as ``hold``.
         """
+        return await self._ask_all(nodes, self._with_facts(PauseRequest(name)))
+
+    def _with_facts(self, request: PauseRequest) -> PauseRequest:
         # A full disk may have kept this node from recording a new bucket.
-        facts = self._buckets.export({name} & self._buckets.by_name.keys())
-        return await self._ask_all(nodes, PauseRequest(name, facts))
+        return replace(request, facts=self._buckets.export({request.bucket} & self._buckets.by_name.keys()))
 
     @asynccontextmanager
-    async def replicated(self, name: bytes, repairing: Collection[NodeId]) -> AsyncIterator[None]:
+    async def replicated(self, request: PauseRequest, repairing: Collection[NodeId]) -> AsyncIterator[None]:
         """Pause a bucket once all running nodes have its writes. They get its new facts before writes resume.
+
+        This is the hand-over between sites, both for a planned change and for a failback.
 
         Args:
             repairing: These nodes run anti-entropy first, because a node that has crashed leaves no hints.
         Raises:
             Unavailable: A node does not answer, or still has writes to send. The block has not run.
         """
-        request = PauseRequest(name, repairs=True)
-        all_replies(await self._endpoint.ask_all(repairing, request, timeout_ms=_REPAIR_MS), _unconfirmed)
+        repair, hold = replace(request, repairs=True), replace(request, holds=True)
+        all_replies(await self._endpoint.ask_all(repairing, repair, timeout_ms=_REPAIR_MS), _unconfirmed)
         nodes = self._running()
         try:
             for attempt in range(_REPLICATION_ATTEMPTS):
                 if attempt:
-                    await self.tell(name, nodes)
+                    await self._ask_all(nodes, request)
                     await asyncio.sleep(_LEASE_MS / 1000)
                     nodes = self._running()
                 # The first round ends the requests of clients, and the second the writes that they forwarded.
-                await self.hold(name, nodes)
-                replies = await self.hold(name, nodes)
+                await self._ask_all(nodes, hold)
+                replies = await self._ask_all(nodes, hold)
                 if not (late := [node for node, reply in replies.items() if not reply.is_drained]):
                     break
             else:
@@ -183,10 +191,10 @@ class WritePauses(Feature):
             yield
             # Gossip brings the facts to a node that does not answer now.
             with suppress(Unavailable):
-                await self._ask_all(nodes, PauseRequest(name, self._buckets.export([name]), holds=True))
+                await self._ask_all(nodes, self._with_facts(hold))
         finally:
             with suppress(Unavailable):
-                await self.tell(name, nodes)
+                await self._ask_all(nodes, self._with_facts(request))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None
@@ -205,9 +213,7 @@ class WritePauses(Feature):
             buckets.merge(request.facts)
         if request.repairs and not await self._exchange.compare_with_live(_REPAIR_MS):
             raise Unavailable("its anti-entropy has not reached all nodes that are up")
-        is_drained = request.holds and await self.hold_here(name)
-        if not (request.holds or request.repairs):
-            self.release_here(name)
+        is_drained = not request.repairs and await self._hold_or_release(sender, request)
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converted else set()
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if conversion.phase <= ConversionPhase.PREPARED and (
@@ -228,8 +234,22 @@ class WritePauses(Feature):
             any(map(engine.count_bytes, spaces)),
             self._hints.has_sets and not (absent and absent.issuperset(self._hints.waiting)),
             self._meter.usage(bucket),
-            is_drained and (self._running() - {self._peers.node}).isdisjoint(self._hints.waiting),
+            is_drained,
         )
+
+    async def _hold_or_release(self, sender: NodeId, request: PauseRequest) -> bool:
+        """Return True after a hold in which this node's writes have reached the nodes that need them."""
+        name, me, holder = request.bucket, self._peers.node, sender if request.returning else ""
+        if not request.holds:
+            self.release_here(name, holder)
+            return False
+        # Once the lease has run out, clients may have written again.
+        was_held = (name, holder) in self._leases
+        has_ended = await (self._requests_ended() if me in request.spared else self.hold_here(name, holder))
+        is_delivered = ({*(request.returning or self._running())} - {me}).isdisjoint(self._hints.waiting)
+        if request.returning and request.facts and was_held and is_delivered:
+            await self._give_back(name, request.returning)
+        return has_ended and is_delivered
 
     async def hold_here(self, name: bytes, holder: str = "") -> bool:
         """Hold back the writes of this node's clients for one lease. True once the requests in flight end."""
@@ -239,6 +259,9 @@ class WritePauses(Feature):
         loop = asyncio.get_running_loop()
         self._leases[name, holder] = loop.call_later(self.lease_ms / 1000, self.release_here, name, holder)
         self._update_hold(name)
+        return await self._requests_ended()
+
+    async def _requests_ended(self) -> bool:
         return await self._barrier.requests_ended(_HOLD_MS + self._peers.limits.extra_ms(_HOLD_ROUND_TRIPS))
 
     def release_here(self, name: bytes, holder: str = "") -> None:

@@ -17,6 +17,7 @@ from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.driver import Conversions
 from sadik.features.keyspace import pauses
 from sadik.features.keyspace.flushing import BucketFlusher
+from sadik.features.keyspace.messages import PauseRequest
 from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
 from sadik.members import levels
@@ -147,11 +148,11 @@ class BucketChanges:
             if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
                 zones = members.view.layout.zones
                 serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
-                await stack.enter_async_context(self._pauses.replicated(bucket.name, serving))
+                await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), serving))
             elif switches and len(members.view.site_names) > 1:
                 # A site that is being cut off must be able to switch, to keep serving.
                 with suppress(Unavailable):
-                    await stack.enter_async_context(self._pauses.replicated(bucket.name, ()))
+                    await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), ()))
             yield
 
     async def remove(self, bucket: bytes) -> bool:

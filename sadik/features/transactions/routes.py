@@ -55,7 +55,8 @@ class BucketRoutes:
             self.is_relayed = serving.is_relayed.tolist()
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
-        may_wait = bool(scope.earlier or scope.is_leaving or scope.choice.missing or scope.indirect)
+        choice = scope.choice
+        may_wait = bool(scope.earlier or scope.is_leaving or choice.missing or scope.indirect or choice.lags)
         self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 
@@ -79,6 +80,14 @@ class RouteCache:
         if known.is_elsewhere:
             partition = _partition_of(known, key)
             is_astray = known.is_elsewhere[partition]
+            if (
+                is_astray
+                and need >= _REPLICA
+                and self._batches.quorums.standing_in
+                and not known.properties.home
+            ):
+                # The other site takes the command for one of its own clients.
+                self._batches.quorums.note_write(known.name)
             if known.is_relayed[partition]:
                 need = max(need, known.single_need)
             elif is_astray and not known.is_far:

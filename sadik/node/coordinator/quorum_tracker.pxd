@@ -22,8 +22,9 @@ cdef class QuorumTracker:
     cdef readonly object view, routes, differences, unanswered, selector
     cdef public Py_ssize_t bytes_held
     cdef public list misrouted
+    cdef public object standing_in, on_stand_in
     cdef object _node, _sync, _hint_sync, _missed, _run_protocol, _health, _instruments
-    cdef object _nodes, _view_number, _layout, _clock
+    cdef object _nodes, _view_number, _layout, _clock, _relay_sites
     cdef dict _replica_seconds
     cdef CounterChild _done, _forwarded
     cdef HistogramChild _read_seconds, _write_seconds

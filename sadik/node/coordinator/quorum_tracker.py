@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -100,6 +100,7 @@ class QuorumTracker:
             batches. Each counts as an open request until it is routed again.
         hedge, near_hedge: The usual times of nodes that coordinate for this one, and of near replicas.
         selector: Applies the replica selection policy; None without one.
+        standing_in: The buckets whose next write is reported to ``on_stand_in``, because it may skip a site.
     """
 
     def __init__(
@@ -120,6 +121,8 @@ class QuorumTracker:
         self.bytes_held = 0
         self.asked: dict[int, ReplicaRequest] = {}
         self.misrouted: list[tuple[Flight, bytes]] = []
+        self.standing_in: Collection[bytes] = ()
+        self.on_stand_in: Callable[[bytes], None] | None = None
         self.hedge = HedgeDelays()
         self.near_hedge = HedgeDelays()
         self.differences = differences
@@ -159,6 +162,12 @@ class QuorumTracker:
         self.view = view = routes.view
         self._nodes, self._view_number, self._layout = view.nodes, view.number, view.layout.mark
         self._has_sites = len(view.site_names) > 1
+        self._relay_sites = routes.relay_sites()
+
+    def note_write(self, bucket: bytes) -> None:
+        """Report a write that this node coordinates or forwards, if another site may stand in for it."""
+        if bucket in self.standing_in and self.on_stand_in is not None:
+            self.on_stand_in(bucket)
 
     def on_tick(self, now_ns: int) -> None:
         """Ask others for slow reads, and give up overdue requests."""
@@ -205,7 +214,10 @@ class QuorumTracker:
         passed: dict[int, list[Relayed]] | None = None
         spares = False
         if self._has_sites and flight.batch.writes:
-            shares, passed = by_relay(shares, self.view.sites)
+            shares, passed = by_relay(shares, self._relay_sites)
+            if self.standing_in:
+                for span in flight.batch.spans:
+                    self.note_write(span.bucket.name)
         for at, (what, number, place, sets, index) in enumerate(shares):
             if what == _MISSING:
                 self._missed.keep(flight, nodes[number], index)

@@ -57,6 +57,22 @@ def mode_of(bucket: Bucket) -> Mode | None:
     return Mode("one" if updates == "one" else "spread", is_local, home)
 
 
+class Lag(NamedTuple):
+    """The state of a ``w=local`` bucket while a site catches up (``node/takeover/stand_ins.py``).
+
+    Attributes:
+        stale: The primaries that may lack writes which another site has acknowledged in their place.
+        bypassed: Those of them that leave their keys to the next site.
+        voters: The nodes that respond and take writes.
+        is_contested: A bypassed node may still coordinate, so updates wait.
+    """
+
+    stale: frozenset[NodeId] = frozenset()
+    bypassed: frozenset[NodeId] = frozenset()
+    voters: frozenset[NodeId] = frozenset()
+    is_contested: bool = False
+
+
 class Rule(NamedTuple):
     """A bucket's mode, applied to one view.
 
@@ -74,6 +90,7 @@ class Rule(NamedTuple):
     ranks: tuple[int, ...] = ()
     is_local: bool = False
     has_home: bool = False
+    lag: Lag = Lag()
 
 
 class Topology(NamedTuple):
@@ -109,6 +126,7 @@ class Choice(NamedTuple):
         modes: The ``mode_of`` each bucket that has one.
         nearest: The sites by distance, as the nodes of this site have agreed.
         unfit: The nodes that take no writes, or are catching up. Another site serves if a site has no others.
+        lags: The buckets with stale replicas.
     """
 
     view: View
@@ -118,6 +136,7 @@ class Choice(NamedTuple):
     topology: Topology = Topology()
     nearest: tuple[str, ...] = ()
     unfit: frozenset[NodeId] = frozenset()
+    lags: Mapping[bytes, Lag] = {}
 
     def rule(self, bucket: Bucket) -> Rule:
         """A bucket's name decides which node is its one coordinator, so buckets load different nodes."""
@@ -127,9 +146,8 @@ class Choice(NamedTuple):
             return Rule(targets)
         rule = Rule(targets, is_anywhere=mode.updates == "anywhere")
         if len(view.site_names) > 1 and (mode.is_local or mode.home):
-            rule = Rule(
-                targets, None, rule.is_anywhere, self.ranks(mode.home), mode.is_local, bool(mode.home)
-            )
+            ranks, lag = self.ranks(mode.home), self.lags.get(bucket.name, rule.lag)
+            rule = Rule(targets, None, rule.is_anywhere, ranks, mode.is_local, bool(mode.home), lag)
         if mode.updates != "one" or not targets.everywhere:
             return rule
         first = int.from_bytes(digest.digest(bucket.name)[:8], "big")
@@ -150,6 +168,22 @@ class Choice(NamedTuple):
             return np.full_like(nearest, rule.leader)
         return self._best(rule.targets.primaries, rule, nearest)
 
+    def skipped(self, rule: Rule) -> frozenset[NodeId]:
+        """Return the primaries that are down or unfit, and for which a later site serves some partition."""
+        if not rule.is_local:
+            return frozenset()
+        nodes, primaries, ranks = self.view.nodes, rule.targets.primaries, np.array([*rule.ranks, -1])
+        serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
+        is_running = self._running()
+        # A fallback that coordinates without any primary keeps only hints.
+        is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1)[:, None]
+        is_skipped &= (~is_running | mask_of(nodes, self.unfit))[primaries]
+        return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
+
+    def _running(self) -> Mask:
+        unlinked = self.missing | self.topology.indirect
+        return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
+
     def linked(self) -> Choice:
         """The choice among the nodes that this node has links to."""
         return self._replace(missing=frozenset(), topology=Topology())
@@ -158,12 +192,12 @@ class Choice(NamedTuple):
         if not candidates.size:
             return otherwise
         nodes, topology, ranks = self.view.nodes, self.topology, np.array(rule.ranks, dtype=np.int64)
-        is_running = np.array(self.view.up, dtype=np.bool_) | mask_of(nodes, self.missing | topology.indirect)
+        is_running = self._running()
         is_demoted = mask_of(nodes, self.passed_over | topology.demoted)
         is_eligible = np.ones(candidates.shape, dtype=np.bool_)
         if rule.is_local:
-            is_unfit = mask_of(nodes, self.unfit)
-            is_eligible = selection.serving_primaries(candidates, ranks, is_running, is_unfit)
+            handicaps = np.where(mask_of(nodes, self.unfit), 2, mask_of(nodes, rule.lag.bypassed))
+            is_eligible = selection.serving_primaries(candidates, ranks, is_running, handicaps)
         elif rule.ranks:
             candidates = np.take_along_axis(candidates, ranks[candidates].argsort(kind="stable"), axis=1)
         links = topology.links(self.view) if topology.broken else None
@@ -246,13 +280,18 @@ class Routes:
     @property
     def has_earlier(self) -> bool:
         """Whether some keys may be changing their coordinator."""
-        return bool(self.earlier or (self.site and self.site.earlier))
+        return bool(self.earlier or (self.site and (self.site.earlier or self.site.choice.lags)))
 
     def of(self, bucket: Bucket) -> Routes:
         """The routes that hold for a bucket: ``site``, or these."""
         if self.site is None or (mode := self.choice.modes.get(bucket.name)) is None:
             return self
         return self.site if mode.is_local else self
+
+    def relay_sites(self) -> list[int]:
+        """Return the sites for ``selection.by_relay``. A node that is demoted in any scope relays nothing."""
+        avoided, view = self.avoided | (self.site or self).avoided, self.view
+        return [0 if node in avoided else site for node, site in zip(view.nodes, view.sites, strict=True)]
 
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
         """Let a read wait for one more replica for each that is being refilled, as far as replicas answer."""
@@ -285,7 +324,10 @@ class Routes:
             else:
                 chosen = selection.coordinators(side, self.avoided)
             sites.append(selection.sites_of(side, chosen))
-            quorums.append(local := selection.local_quorums(side, sites[-1], ranks, self.refilling))
+            local = selection.local_quorums(side, sites[-1], ranks, self.refilling)
+            if rule.lag.stale and side.n:
+                local = selection.joint_quorums(side, local, rule.ranks, rule.lag.stale, rule.lag.voters)
+            quorums.append(local)
             if rule.is_local:
                 # A sloppy quorum would miss the writes that such a primary takes for other nodes.
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
@@ -318,7 +360,7 @@ class Routes:
         if rules not in self._updaters:
             view, rule = self.view, rules[0]
             chosen = self.choice.coordinators(rule)
-            is_kept = np.full(len(chosen), not self.is_leaving)
+            is_kept = np.full(len(chosen), not (self.is_leaving or rule.lag.is_contested))
             for one, then in zip(self.earlier, rules[1:], strict=True):
                 is_alike = then.is_anywhere <= rule.is_anywhere and then.is_local == rule.is_local
                 is_kept &= (one.coordinators(then) == one.view.me) & is_alike
@@ -333,8 +375,9 @@ class Routes:
                 within_site = rule.is_local and not rule.has_home
                 for number in np.flatnonzero(mask_of(view.nodes, indirect - missing)).tolist():
                     links = self.choice.topology.links(view)
-                    relay = selection.update_relay(rule.targets, links, number, within_site=within_site)
-                    relays[chosen == number] = relay
+                    relays[chosen == number] = selection.update_relay(
+                        rule.targets, links, number, self.avoided, within_site=within_site
+                    )
                 is_unlinked = np.isin(chosen, np.flatnonzero(mask_of(view.nodes, missing | indirect)))
                 waits |= is_unlinked
                 linked = self.choice.linked()

@@ -32,7 +32,7 @@ TICK_NS: Final = TICK_MS * 1_000_000
 _POLL_S: Final = 0.002
 _POLLS_MIN: Final = 10
 """Enough iterations of the event loop to accept a connection, and to read its requests and its end."""
-_PROBE: Final = encode(ConflictsRequest(b"", 0))
+PROBE: Final = encode(ConflictsRequest(b"", 0))
 """A call without effect. Unlike a PONG, its reply is delivered after the peer's earlier requests."""
 
 
@@ -51,6 +51,8 @@ class Waking:
         self._held: dict[Callable[[], object], None] = {}
         self._poller: asyncio.TimerHandle | None = None
         self._polls = 0
+        # Another site may have taken over during the pause, and only its nodes' views tell.
+        self._awaits_all = False
         peers.watch(self._on_link_up, self._on_link_down)
 
     def stop(self) -> None:
@@ -90,11 +92,14 @@ class Waking:
         self._probed_ns, self._batches.awake_until_ns = self._now_ns(), 0
         self._unheard |= self._linked
         for peer in sorted(self._linked):
-            done = partial(self._on_reply, peer, self._probed_ns)
-            try:
-                self._peers.ask(peer, Kind.CONFLICTS, _PROBE, self._timeout_ms, done)
-            except SadikError as error:
-                asyncio.get_running_loop().call_later(TICK_NS / 1e9, done, error)
+            self._ask(peer)
+
+    def _ask(self, peer: NodeId) -> None:
+        done = partial(self._on_reply, peer, self._probed_ns)
+        try:
+            self._peers.ask(peer, Kind.CONFLICTS, PROBE, self._timeout_ms, done)
+        except SadikError as error:
+            asyncio.get_running_loop().call_later(TICK_NS / 1e9, done, error)
 
     def on_tick(self) -> None:
         self._detect_pause()
@@ -107,6 +112,8 @@ class Waking:
     def _detect_pause(self) -> None:
         now_ns = self._now_ns()
         if self._ticked_ns is not None and self.is_timeout(now_ns - self._ticked_ns):
+            is_long = 2 * (now_ns - self._ticked_ns) > self._timeout_ms * 1_000_000
+            self._awaits_all |= is_long and len(self._batches.view.site_names) > 1
             self._ticked_ns, self._polls = now_ns, 0
             self._poller = self._poller or asyncio.get_running_loop().call_later(_POLL_S, self._poll)
             self.probe()
@@ -118,7 +125,8 @@ class Waking:
         heard = [
             node for node, up in zip(view.nodes, view.up, strict=True) if up and node not in self._unheard
         ]
-        if self._polls >= _POLLS_MIN and (not self._unheard or is_node_majority(heard, view.nodes)):
+        is_enough = not self._awaits_all and is_node_majority(heard, view.nodes)
+        if self._polls >= _POLLS_MIN and (is_enough or not self._unheard):
             self._release()
         else:
             self._poller = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
@@ -127,6 +135,7 @@ class Waking:
         if self._poller is not None:
             self._poller.cancel()
         held, self._held, self._poller = self._held, {}, None
+        self._awaits_all = False
         for resume in held:
             asyncio.get_running_loop().call_soon(resume)
 
@@ -137,7 +146,10 @@ class Waking:
 
     def _on_link_up(self, peer: Identity) -> None:
         self._linked.add(peer.node)
-        self._unheard.discard(peer.node)
+        if self._awaits_all and peer.node in self._unheard:
+            asyncio.get_running_loop().call_soon(self._ask, peer.node)
+        else:
+            self._unheard.discard(peer.node)
 
     def _on_link_down(self, peer: NodeId, reason: str) -> None:
         self._detect_pause()

@@ -9,7 +9,7 @@ a policy's ranking. Nodes are numbered as in the view. A table has one row per p
 | Which node coordinates reads and blind writes? | ``coordinators``; for handlers ``command_replica`` |
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
 | Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
-| Which replies make a ``local`` quorum? | ``local_quorums`` |
+| Which replies make a ``local`` quorum? | ``local_quorums``, ``joint_quorums`` |
 | Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
 | Which replica passes writes on within a remote site? | ``by_relay`` |
@@ -272,6 +272,28 @@ def local_quorums(
     return LocalQuorums(group, (costs <= limits) & (asked != NOBODY), needs, limits[:, 0] > 1)
 
 
+def joint_quorums(
+    targets: Targets,
+    local: LocalQuorums,
+    ranks: Sequence[int],
+    stale: Collection[NodeId],
+    voters: Collection[NodeId],
+) -> LocalQuorums:
+    """Extend the quorums to all voting primaries, in the partitions whose first site has only stale ones.
+
+    Both that site and its stand-in may have acknowledged writes that the other lacks.
+    """
+    is_voting = mask_of(targets.nodes, voters)[targets.primaries]
+    costs = np.where(is_voting, np.array(ranks)[targets.primaries], _LAST)
+    is_current = (costs == costs.min(axis=1)[:, None]) & ~mask_of(targets.nodes, stale)[targets.primaries]
+    counts = is_voting.sum(axis=1)
+    is_joint = ~is_current.any(axis=1) & (counts >= local.needs)
+    return local._replace(
+        voters=np.where(is_joint[:, None], is_voting, local.voters),
+        needs=np.where(is_joint, counts, local.needs),
+    )
+
+
 def nearest_quorums(targets: Targets) -> LocalQuorums:
     """Return the ``local`` quorums in the nearest site with a live primary, whatever its health."""
     return local_quorums(targets, sites_of(targets, coordinators(targets)))
@@ -344,15 +366,14 @@ def comparison_quorum(
 # Updates. All nodes must agree on their coordinator, so distance and policies play no part.
 
 
-def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, is_unfit: Mask) -> Mask:
-    """Return a mask of each row's candidates in one site: the first with a running one that is not unfit.
-
-    If all are unfit, it is the first site with a running candidate.
+def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, handicaps: Integers) -> Mask:
+    """Return a mask of each row's candidates in one site: the first with a running one of least handicap.
 
     Args:
         ranks: The rank of each node's site.
+        handicaps: 0 for each fit node, 1 for a stale one, and 2 for an unfit one.
     """
-    costs = np.where(is_running, ranks + _LAST * is_unfit, 2 * _LAST)[candidates]
+    costs = np.where(is_running, ranks + _LAST * handicaps, 3 * _LAST)[candidates]
     first = np.take_along_axis(candidates, costs.argmin(axis=1)[:, None], axis=1)
     is_serving: Mask = ranks[candidates] == ranks[first]
     return is_serving
@@ -380,12 +401,14 @@ def update_coordinators(
     return _best(candidates, scores, otherwise)
 
 
-def update_relay(targets: Targets, links: Mask, coordinator: int, *, within_site: bool) -> int:
-    """Return the first peer with a link to a coordinator that this node cannot reach, or NOBODY."""
+def update_relay(
+    targets: Targets, links: Mask, coordinator: int, avoided: Collection[NodeId] = (), *, within_site: bool
+) -> int:
+    """Return a peer with a link to a coordinator that this node cannot reach, or NOBODY."""
     peers = np.flatnonzero(
         links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
     )
-    return int(peers[0]) if len(peers) else NOBODY
+    return int(min(peers.tolist(), key=lambda number: targets.nodes[number] in avoided, default=NOBODY))
 
 
 # Traffic between sites.
@@ -395,7 +418,7 @@ def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share]
     """Split shares into direct ones and relayed ones. The latter are keyed by their relay's index.
 
     Args:
-        sites: The site of each node, by its number. This node's site is 0.
+        sites: The site of each node, by its number. Nodes with site 0 get their shares directly.
     """
     direct: list[Share] = []
     passed: dict[int, list[Relayed]] = {}
@@ -431,9 +454,9 @@ def is_first_of_site(targets: Targets, number: int) -> Mask:
 # Whole partitions.
 
 
-def listers(targets: Targets) -> Numbers:
+def listers(targets: Targets, avoided: Collection[NodeId] = ()) -> Numbers:
     """Return the primary that lists the keys of each partition, or NOBODY. A fallback lacks most keys."""
-    return np.where(targets.live_primaries, coordinators(targets), np.uint16(NOBODY))
+    return np.where(targets.live_primaries, coordinators(targets, avoided), np.uint16(NOBODY))
 
 
 def copy_sources(

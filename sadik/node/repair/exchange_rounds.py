@@ -175,6 +175,11 @@ class Exchanges(BackgroundWorker):
         return not (self._lacks_data or self._holdings.engine.in_doubt)
 
     @property
+    def has_caught_up(self) -> bool:
+        """True if this node is complete, or its latest round has brought all that the live nodes have."""
+        return self.is_complete or 0 < self.last_with_live == self.rounds_begun
+
+    @property
     def _lacks_data(self) -> bool:
         return self.is_empty or self._gaps != self._gaps_filled
 

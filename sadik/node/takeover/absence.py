@@ -16,8 +16,6 @@ OVERLOADED: Final = "too many of its requests wait for other nodes"
 _FIRST_PATIENCES: Final = 10
 """The first while, in multiples of ``--takeover-ms``."""
 _DOUBLINGS_MAX: Final = 6
-_CATCH_UP_NS: Final = 30_000_000_000
-"""A node that is behind returns after this long, because its reads ask other replicas anyway."""
 
 
 class Absence:
@@ -44,7 +42,7 @@ class Absence:
         self._well_ns = now_ns
 
     def is_over(self, now_ns: int, *, is_behind: bool) -> bool:
-        return now_ns - self._well_ns >= self._while_ns + _CATCH_UP_NS * is_behind
+        return not is_behind and now_ns - self._well_ns >= self._while_ns
 
     def end(self, now_ns: int) -> None:
         self._returned_ns = now_ns

@@ -9,6 +9,8 @@ from sadik.ids import NodeId
 
 SiteOrder = tuple[Unsigned, tuple[str, ...]]
 """A version, and the sites by their distance from one site. The greater order wins."""
+Marks = dict[bytes, tuple[NodeId, ...]]
+"""By bucket, the primaries that may lack writes which another site has acknowledged in their place."""
 
 
 class Terms(Packed, frozen=True):
@@ -39,7 +41,7 @@ class ToldView(Packed, frozen=True):
     Attributes:
         is_drained: No update is under way at the sender that these terms may give to another node.
         reached: The nodes of the layout that are up for the sender, and not overdue.
-        hinted: The passed-over nodes for which the sender keeps hints.
+        hinted: The demoted or stale nodes for which the sender keeps hints.
         is_degraded: The sender takes no writes, or stops.
         reason: Why the sender is passed over, as far as it knows.
         is_refilling: The sender has lost its data, and does not have all of it again yet.
@@ -49,6 +51,8 @@ class ToldView(Packed, frozen=True):
         site_order: That of the sender's site.
         is_starting: The sender has not returned in the scope of its site since its start.
         is_busy: ``LoadMonitor.is_busy``.
+        marks: The sender's own (``stand_ins.py``). None if it cannot take part in a hand-over.
+        yielded: The buckets whose keys the sender leaves to another site, because it is stale.
     """
 
     terms: Terms
@@ -65,3 +69,5 @@ class ToldView(Packed, frozen=True):
     site_order: SiteOrder = (0, ())
     is_starting: bool = False
     is_busy: bool = False
+    marks: Marks | None = None
+    yielded: tuple[bytes, ...] = ()

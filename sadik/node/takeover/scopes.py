@@ -13,7 +13,7 @@ import msgspec
 
 from sadik.ids import NodeId, is_node_majority, node_of
 from sadik.members.view import View
-from sadik.node.coordinator.routing import Choice, Mode
+from sadik.node.coordinator.routing import Choice, Lag, Mode
 from sadik.node.takeover.absence import STARTS, Absence
 from sadik.node.takeover.agreement import Agreement, Change, merged, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
@@ -218,9 +218,11 @@ class SiteScope(Scope):
 
     Attributes:
         order: The sites by distance. It decides on the witnesses, so the site's nodes must agree on it.
+        lags: ``Choice.lags`` for the next step.
     """
 
     order: SiteOrder = 0, ()
+    lags: Mapping[bytes, Lag] = {}
 
     @property
     def is_starting(self) -> bool:
@@ -262,7 +264,9 @@ class SiteScope(Scope):
         missing = choice.missing
         if self._is_linking(now):
             missing |= {one for one in now.down if one not in members or not terms.is_passed_over(one)}
-        return choice._replace(missing=missing, nearest=self.order[1], unfit=now.degraded | unfit)
+        return choice._replace(
+            missing=missing, nearest=self.order[1], unfit=now.degraded | unfit, lags=self.lags
+        )
 
     def _is_in_touch(self, now: Situation, members: Collection[NodeId]) -> bool:
         """A node that starts must first hear whether other sites keep hints for it."""

@@ -9,12 +9,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from sadik.comms.links import Links
-from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, decoded, encode
+from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.config import ClusterConfig
 from sadik.env.listeners import Listeners
@@ -24,11 +25,12 @@ from sadik.kernels import digest
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
 from sadik.members.view import View
+from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
-from sadik.node.coordinator.waking import TICK_NS, Waking
+from sadik.node.coordinator.waking import PROBE, TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of
@@ -39,12 +41,14 @@ from sadik.node.takeover.conflicts import EarlierUpdates
 from sadik.node.takeover.messages import Terms, ToldView
 from sadik.node.takeover.reachability import distances_to_report
 from sadik.node.takeover.scopes import Scope, SiteScope, Situation
+from sadik.node.takeover.stand_ins import StandIns
 
 log = logging.getLogger("sadik.members")
 
 EPOCHS: Final = "epochs"
 SITE_EPOCHS: Final = "site_epochs"
 """The names of the stored values with the epochs of the two scopes."""
+MARKS: Final = "stale_replicas"
 
 _MS: Final = 1_000_000
 _POLL_S: Final = 0.004
@@ -73,9 +77,10 @@ class Takeover:
 
     Attributes:
         is_silent: ``Links.is_silent``.
-        is_complete: Tells whether this node has no known loss of data.
+        is_complete: Tells whether this node has all data that the running nodes can give it.
         is_warm: Tells whether it has loaded what requests need. Until then it does not take its keys back.
         on_health: Gets the nodes that should not coordinate, and those that were suspected just now.
+        on_stale: Called while some node marks this one as stale.
     """
 
     def __init__(
@@ -115,6 +120,10 @@ class Takeover:
         self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
         self._scopes: tuple[Scope, ...] = (self._cluster,)
         self._agreement = self._cluster.agreement
+        self.stand_ins = StandIns(
+            self._me, buckets, self._agreement.told, stored.get(MARKS), partial(store, MARKS)
+        )
+        self.on_stale: Listeners[[]] = Listeners()
         self._told: ToldView | None = None
         self._overdue: list[NodeId] = []
         self._suspected: frozenset[NodeId] = frozenset()
@@ -182,6 +191,34 @@ class Takeover:
             self.hold(changed.set, deadline_ns)
             await changed.wait()
 
+    # For the hand-over between sites.
+
+    def enable_stand_ins(self) -> None:
+        self.stand_ins.is_enabled = True
+        self._batches.quorums.on_stand_in = self._on_stand_in
+        self._update()
+
+    def _on_stand_in(self, name: bytes) -> None:
+        self.stand_ins.mark(name, self.stand_ins.unmarked.pop(name))
+        # The routes must not change while a batch is being sent.
+        self._loop.call_soon(self._update)
+
+    def ready_to_return(self) -> set[NodeId]:
+        """Return the fit nodes for which no hints wait. A hand-over needs this node to reach all others."""
+        choice = self._site.agreement.choice
+        if self._overdue or choice.topology.indirect or choice.missing:
+            return set()
+        hinted = [view.hinted for view in self._agreement.told.values()]
+        return {self._me, *self._others(are_up=True)}.difference(choice.unfit, self._hints.waiting, *hinted)
+
+    async def give_back(self, name: bytes, nodes: Collection[NodeId]) -> None:
+        """Remove this node's marks on nodes that have caught up, and wait until its peers know."""
+        if name in self.stand_ins.marks:
+            self.stand_ins.unmark(name, {*nodes}.difference(self._others(are_up=False)))
+            self._update()
+            call = partial(self._peers.call, timeout_ms=self._timeout_ns // _MS)
+            await wait_all(call(node, Kind.CONFLICTS, PROBE) for node in self._members.linked())
+
     # Events.
 
     def on_view(self, view: View) -> None:
@@ -209,6 +246,8 @@ class Takeover:
         has_news = (
             self._is_stale
             or self._is_slow
+            or self._site.lags
+            or (self._told and not all(node in self._hints.waiting for node in self._told.hinted))
             or self._batches.overload()
             or (self._told and self._told.is_busy) != self._load.is_busy
         )
@@ -326,9 +365,16 @@ class Takeover:
         self._scopes = (self._cluster, self._site) if has_sites else (self._cluster,)
         for scope in self._scopes:
             before = scope.agreement.terms
+            if scope is self._site:
+                self._follow_marks(now)
             changes.append(scope.step(now))
             if scope.agreement.terms != before:
                 self._note_terms(scope, before, now)
+        if has_sites:
+            self.stand_ins.note_routes(self._site.agreement.choice)
+            self._batches.quorums.standing_in = self.stand_ins.unmarked
+        elif self.stand_ins.marks or self._site.lags:
+            self._follow_marks(now)
         if any(change is not Change.NONE for change in changes):
             self._earlier.add()
             self._earlier.look()
@@ -348,6 +394,17 @@ class Takeover:
         self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier.is_empty:
             self._poll_soon()
+
+    def _follow_marks(self, now: Situation) -> None:
+        site, before = self._site, self.stand_ins.bypassed
+        site.lags = self.stand_ins.step(now, self._agreement.choice, is_starting=site.is_starting)
+        if self.stand_ins.bypassed != before:
+            site.changed_ns = now.now_ns
+            self._backdating.raise_fence(self._members.health.clocks_ms())
+            self._earlier.add()
+            self._earlier.look()
+        if self._me in self.stand_ins.all_marked():
+            self.on_stale()
 
     def _situation(self) -> Situation:
         now_ns, up, slowest_ns = self._now_ns(), self._others(are_up=True), self._links.slowest_ns()
@@ -447,13 +504,17 @@ class Takeover:
             # The text of a trouble may have a figure that changes at each look.
             reason = self._told.reason
         terms = [scope.agreement.terms for scope in self._scopes]
+        marked = self.stand_ins.all_marked() if site in self._scopes else set()
+        hinted = [
+            node
+            for node in self._hints.waiting
+            if node in marked or any(it.is_passed_over(node) for it in terms)
+        ]
         told = ToldView(
             terms[0],
             self._earlier.is_empty,
             tuple(now.reached),
-            tuple(
-                sorted(node for node in self._hints.waiting if any(it.is_passed_over(node) for it in terms))
-            ),
+            tuple(sorted(hinted)),
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
             self._is_refilling,
@@ -466,6 +527,8 @@ class Takeover:
             site_order=site.order,
             is_starting=site.is_starting,
             is_busy=self._load.is_busy,
+            marks=self.stand_ins.marks if self.stand_ins.is_enabled else None,
+            yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
         )
         if told != self._told:
             self._told = told

@@ -91,8 +91,9 @@ class Operator:
                 return f"{node} keeps hints"
             versions.add(layout.document["version"])
         moves = await self.ask("GET", "/v1/moves", node=node)
-        if moves.ok and any(one["name"] == "conversion" for one in moves.document["work"]):
-            return "a conversion does not end"
+        for work in moves.document["work"] if moves.ok else ():
+            if work["name"] in ("conversion", "failback"):
+                return f"a {work['name']} does not end"
         return "" if len(versions) == 1 else f"the nodes have the layouts {sorted(versions)}"
 
     async def repair(self) -> str:

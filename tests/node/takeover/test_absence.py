@@ -5,8 +5,8 @@ from sadik.node.takeover.absence import STARTS, Absence
 S = 1_000_000_000
 
 
-def ends_at(absence, at_ns, *, is_behind=False):
-    return absence.is_over(at_ns, is_behind=is_behind) and not absence.is_over(at_ns - 1, is_behind=is_behind)
+def ends_at(absence, at_ns):
+    return absence.is_over(at_ns, is_behind=False) and not absence.is_over(at_ns - 1, is_behind=False)
 
 
 def test_a_starting_node_waits_only_to_catch_up():
@@ -14,7 +14,8 @@ def test_a_starting_node_waits_only_to_catch_up():
     assert absence.reason == STARTS
     assert ends_at(absence, 5 * S)
     absence.note_unwell(6 * S)
-    assert ends_at(absence, 36 * S, is_behind=True)
+    assert ends_at(absence, 6 * S)
+    assert not absence.is_over(86_400 * S, is_behind=True)
 
 
 def test_the_wait_doubles_with_each_relapse_and_resets_after_a_healthy_period():

@@ -1,0 +1,81 @@
+"""Gives a site its keys back after a start, a pause or a network partition.
+
+The steps are those of a planned change of home: anti-entropy, and then a short pause of the bucket's writes.
+Until they succeed, the site that has stood in keeps serving (``node/takeover/stand_ins.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from sadik.env.backoff import Backoff
+from sadik.errors import SadikError
+from sadik.features.keyspace.messages import PauseRequest
+from sadik.features.keyspace.pauses import WritePauses
+from sadik.node.background import BackgroundWorker, WorkProgress
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.batches import Batches
+from sadik.node.takeover.service import Takeover
+
+log = logging.getLogger("sadik.members")
+
+_POLL_S: Final = 0.25
+_RETRIES: Final = Backoff(500, 15_000)
+
+
+class Failback(BackgroundWorker):
+    """Runs the hand-over of each bucket in which this node is the first, by name, of those that return."""
+
+    def __init__(
+        self, batches: Batches, buckets: BucketRegistry, takeover: Takeover, pauses: WritePauses
+    ) -> None:
+        super().__init__("failback")
+        self._batches, self._buckets, self._takeover, self._pauses = batches, buckets, takeover, pauses
+        self._stand_ins = takeover.stand_ins
+        self._wake = asyncio.Event()
+        takeover.on_stale.subscribe(self._wake.set)
+        takeover.enable_stand_ins()
+
+    def progress(self) -> list[WorkProgress]:
+        return [WorkProgress("failback")] * self._is_stale
+
+    @property
+    def _is_stale(self) -> bool:
+        return self._batches.node in self._stand_ins.all_marked()
+
+    async def _run(self) -> None:
+        while True:
+            failures = 0
+            while self._is_stale:
+                await asyncio.sleep(_POLL_S)
+                if errors := await asyncio.gather(*map(self._hand_over, self._due())):
+                    failures = failures + 1 if any(errors) else 0
+                if any(errors):
+                    log.warning("another site keeps serving this site's keys: %s", max(errors))
+                    await asyncio.sleep(_RETRIES.after(failures) / 1000)
+            self._wake.clear()
+            await self._wake.wait()
+
+    def _due(self) -> list[PauseRequest]:
+        """Return a request for each hand-over that this node should run now."""
+        ready, zones, due = self._takeover.ready_to_return(), self._batches.view.layout.zones, []
+        for name, holders in self._stand_ins.by_bucket().items():
+            bucket = self._buckets.get(name)
+            returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))
+            if returning[:1] == [self._batches.node] and not bucket.is_converted:
+                # Without a home, the clients of other sites keep their coordinators.
+                sites = {*zones.values()} if bucket.properties.home else {*map(zones.get, holders)}
+                spared = tuple(node for node, site in zones.items() if site not in sites)
+                due.append(PauseRequest(name, returning=tuple(returning), spared=spared))
+        return due
+
+    async def _hand_over(self, request: PauseRequest) -> str:
+        """Return the reason for a failure, or ``""``."""
+        try:
+            async with self._pauses.replicated(request, request.returning):
+                log.info("%s caught up with the site that stood in", ", ".join(request.returning))
+        except SadikError as error:
+            return str(error)
+        return ""

@@ -1,0 +1,140 @@
+"""Keeps the keys of a ``w=local`` bucket at the site that has stood in, until their usual site has caught up.
+
+Quorums of different sites do not intersect. So a node that writes while its routes skip a site *marks* the
+skipped primaries as stale, stores its marks, and reports them in its view. Only a hand-over in which this
+node takes part removes them (``features/keyspace/failback.py``); no timer or link does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+
+from sadik.comms.messages import Packed, decoded, encode
+from sadik.errors import InvalidRequest, StorageError
+from sadik.ids import NodeId
+from sadik.members.persistence import reading
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.routing import Choice, Lag
+from sadik.node.takeover.messages import Marks, ToldView
+from sadik.node.takeover.scopes import Situation
+
+
+class _StoredMarks(Packed, frozen=True):
+    marks: Marks
+
+
+class StandIns:
+    """This node's marks, and the routes that follow from them and from those of its peers.
+
+    Args:
+        told: The latest view of each linked node.
+        stored: The last value given to ``store``.
+
+    Attributes:
+        is_enabled: This node can take part in a hand-over. Marks are used only if all linked nodes can.
+        marks: This node's own marks.
+        unmarked: By bucket, the primaries that the next write will mark.
+        bypassed: By bucket, the stale nodes that this node's routes avoid.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        buckets: BucketRegistry,
+        told: Mapping[NodeId, ToldView],
+        stored: bytes | None,
+        store: Callable[[bytes], None],
+    ) -> None:
+        with reading("stale replicas"):
+            self.marks: Marks = {} if stored is None else decoded(stored, _StoredMarks).marks
+        self.is_enabled = False
+        self.unmarked: dict[bytes, frozenset[NodeId]] = {}
+        self.bypassed: dict[bytes, frozenset[NodeId]] = {}
+        self._me, self._buckets, self._told, self._store = me, buckets, told, store
+        self._routed_by: tuple[Choice, Marks, bool] | None = None
+
+    @property
+    def _has_old_peer(self) -> bool:
+        """Nodes before 0.6.0 ignore marks, so commands would circle between them and the others."""
+        return any(view.marks is None for view in self._told.values())
+
+    def by_bucket(self) -> dict[bytes, dict[NodeId, tuple[NodeId, ...]]]:
+        """Return the marks of this node and its peers, by bucket and by the node that holds them."""
+        found: dict[bytes, dict[NodeId, tuple[NodeId, ...]]] = {}
+        for node, marks in (self._me, self.marks), *((node, view.marks) for node, view in self._told.items()):
+            for name, stale in (marks or {}).items():
+                found.setdefault(name, {})[node] = stale
+        return found
+
+    def all_marked(self) -> set[NodeId]:
+        return {node for holders in self.by_bucket().values() for nodes in holders.values() for node in nodes}
+
+    def mark(self, name: bytes, nodes: Collection[NodeId]) -> None:
+        self._save(self.marks | {name: tuple(sorted({*self.marks.get(name, ()), *nodes}))})
+
+    def unmark(self, name: bytes, nodes: Collection[NodeId]) -> None:
+        self._save(self.marks | {name: tuple(node for node in self.marks.get(name, ()) if node not in nodes)})
+
+    def _save(self, marks: Marks) -> None:
+        marks = {name: nodes for name, nodes in marks.items() if nodes}
+        if marks != self.marks:
+            self.marks = marks
+            # The other nodes on this side hold the same marks.
+            with suppress(InvalidRequest, StorageError):
+                self._store(encode(_StoredMarks(marks)))
+
+    def note_routes(self, choice: Choice) -> None:
+        """Find the primaries that the site's current choice of coordinators skips."""
+        is_on = self.is_enabled and not self._has_old_peer
+        if (choice, self.marks, is_on) == self._routed_by:
+            return
+        self._routed_by, self.unmarked = (choice, self.marks, is_on), {}
+        if not is_on or (all(choice.view.up) and not choice.unfit):
+            return
+        rules = {name: choice.rule(self._buckets.get(name)) for name in choice.modes}
+        skipped = {rule: choice.skipped(rule) for rule in set(rules.values())}
+        for name, rule in rules.items():
+            if nodes := skipped[rule].difference(self.marks.get(name, ())):
+                self.unmarked[name] = nodes
+
+    def step(self, now: Situation, cluster: Choice, *, is_starting: bool) -> dict[bytes, Lag]:
+        """Return the buckets with stale replicas that may be running, given the cluster scope's choice."""
+        before, self.bypassed, lags = self.bypassed, {}, {}
+        # A peer's view may arrive before the peer counts as up, and the topology then omits its side.
+        is_meshed = not cluster.topology.broken and self._told.keys().isdisjoint(now.down)
+        running = {self._me, *now.up, *cluster.topology.indirect}
+        for name, holders in self.by_bucket().items():
+            mode = now.modes.get(name)
+            if mode is None or not mode.is_local or len(now.view.site_names) < 2 or self._has_old_peer:
+                self.unmark(name, holders.get(self._me, ()))
+                continue
+            self.unmark(name, {*holders.get(self._me, ())}.difference(now.view.nodes))
+            stale = self._stale(now, holders, has_home=bool(mode.home))
+            # The marks must outlive the node that has written.
+            self.mark(name, stale.intersection(self.unmarked.get(name, ())))
+            # This side may have served clients too. It yields once the stand-in can read their writes.
+            if is_starting or not now.is_sure or (mode.home and is_meshed):
+                bypassed = stale
+            else:
+                kept = {*before.get(name, ()), *self.marks.get(name, ())}
+                bypassed = stale & (kept if mode.home else kept | (stale - {self._me}))
+            self.bypassed[name] = bypassed
+            if is_starting or now.is_linking or not running.isdisjoint(stale):
+                rivals = [self._told[node] for node in now.reached if node in bypassed and node in self._told]
+                have_yielded = all(name in view.yielded and view.is_drained for view in rivals)
+                voters = frozenset([self._me, *now.reached]) - now.degraded
+                lags[name] = Lag(stale, bypassed, voters, bool(mode.home) and is_meshed and not have_yielded)
+        return lags
+
+    def _stale(
+        self, now: Situation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
+    ) -> frozenset[NodeId]:
+        """Without a home, a mark on a node of another site concerns only the clients of the marking site."""
+        site_of = now.view.layout.zones.get
+        return frozenset(
+            node
+            for holder, nodes in holders.items()
+            for node in nodes
+            if has_home or site_of(holder) in (site_of(node), site_of(self._me))
+        )
