@@ -96,6 +96,7 @@ def test_the_stand_in_serves_all_sites_until_the_home_has_caught_up(fault, nodes
             await asyncio.sleep(35 * (fault == "kill"))
             await worker.check(*sites.names)
             assert serving(sites) == {"z1"}
+            assert await (await sites.connect("n1"))("KEYS", f"s{worker.keys[0]}")
             assert "failback" in str((await sites.request("n2", "GET", "/v1/moves")).document["work"])
         async with Counting(sites, sites.names) as counting:
             await returned(sites)

@@ -225,7 +225,7 @@ class BucketLister:
         empty if no node can list the first partition.
         """
         targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
-        numbers = selection.listers(targets)[wanted]
+        numbers = selection.listers(targets, self._batches.routes.lagging(self._buckets.get(bucket)))[wanted]
         if bucket in self._exact:
             # An owner has all acknowledged writes.
             known: dict[PartitionRoute, int] = {None: NOBODY} | {

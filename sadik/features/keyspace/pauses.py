@@ -170,14 +170,17 @@ class WritePauses(Feature):
             Unavailable: A node does not answer, or still has writes to send. The block has not run.
         """
         repair, hold = replace(request, repairs=True), replace(request, holds=True)
+        compared = self._running()
         all_replies(await self._endpoint.ask_all(repairing, repair, timeout_ms=_REPAIR_MS), _unconfirmed)
         nodes = self._running()
         try:
             for attempt in range(_REPLICATION_ATTEMPTS):
                 if attempt:
-                    await self._ask_all(nodes, request)
+                    await self._resume(nodes, request)
                     await asyncio.sleep(_LEASE_MS / 1000)
                     nodes = self._running()
+                if request.returning and (new := nodes - compared):
+                    raise Unavailable(f"node {min(new)} has returned since anti-entropy began")
                 # The first round ends the requests of clients, and the second the writes that they forwarded.
                 await self._ask_all(nodes, hold)
                 replies = await self._ask_all(nodes, hold)
@@ -192,9 +195,15 @@ class WritePauses(Feature):
             # Gossip brings the facts to a node that does not answer now.
             with suppress(Unavailable):
                 await self._ask_all(nodes, self._with_facts(hold))
-        finally:
-            with suppress(Unavailable):
-                await self._ask_all(nodes, self._with_facts(request))
+        except SadikError:
+            await self._resume(nodes, request)
+            raise
+        await self._resume(nodes, request)
+
+    async def _resume(self, nodes: Collection[NodeId], request: PauseRequest) -> None:
+        """End the holds before their leases do."""
+        with suppress(Unavailable):
+            await self._ask_all(nodes, self._with_facts(request))
 
     async def _ask_all(self, nodes: Collection[NodeId], request: PauseRequest) -> dict[NodeId, PauseReply]:
         timeout_ms = 2 * self._drain_ms if self._buckets.get(request.bucket).is_converted else None

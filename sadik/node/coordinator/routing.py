@@ -288,6 +288,11 @@ class Routes:
             return self
         return self.site if mode.is_local else self
 
+    def lagging(self, bucket: Bucket) -> frozenset[NodeId]:
+        """Return the demoted or stale nodes, which answer for a whole partition only if no other can."""
+        routes = self.of(bucket)
+        return routes.avoided | routes.choice.lags.get(bucket.name, Lag()).bypassed
+
     def relay_sites(self) -> list[int]:
         """Return the sites for ``selection.by_relay``. A node that is demoted in any scope relays nothing."""
         avoided, view = self.avoided | (self.site or self).avoided, self.view
