@@ -12,7 +12,7 @@ import pytest
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hint_replay import HintReplay
 from tests.commands.nodes import OK
-from tests.slow_links.test_sites import KEYS, LOCAL, Counting, across, copies
+from tests.slow_links.zones import KEYS, LOCAL, Counting, across, copies
 
 pytestmark = pytest.mark.deep
 
