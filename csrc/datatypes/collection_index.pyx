@@ -2,8 +2,8 @@
 #
 # Each element is one allocation, which ends with its name and value. A collection finds its elements in three ways. A
 # hash table has a sorted chain for each value of the leading bits of `low`, so a walk through it is in digest order. An
-# array of all elements serves random choices. A ranking serves the kinds that have an order. The ranking of a hash
-# holds only the fields that expire, with their expiries as scores.
+# array of all elements serves random choices, and is sorted on demand in a small hash or set. A ranking serves the
+# kinds that have an order. The ranking of a hash holds only the fields that expire, with their expiries as scores.
 #
 # A large collection leaves long values, and long names of members, on disk. A read then works on a whole copy of each
 # element that it needs.
@@ -25,7 +25,7 @@ from element_replies cimport ranking_reply, reply_of, text_of_score
 from ranking cimport (
     NAME_KEPT, NAME_ON_DISK, ON_DISK, SPARE, VALUE_ON_DISK, Element, Item, Order, clear_order, compare_names, compare_with,
     copy_ranks, element_bytes, find_place, insert_ordered, name_bytes, name_of, place_of, rank_at, rank_of_score, remove_at,
-    value_of,
+    sort_names, value_of,
 )
 from hasher cimport hash_into
 from slots cimport slot_factor, slot_of
@@ -54,6 +54,7 @@ cdef enum:
     SLOT_BITS_MIN = 4
     POSITION = 52
     PARTS_MAX = 16
+    SMALL = 512
     STACK_NAME = 512
     SPLITS = 4              # buckets that an insertion splits at most
     SPARSE_BITS = 5         # a table with 32 times as many buckets as elements is made anew
@@ -69,6 +70,7 @@ b3_path = b3_path_best()
 SET, HASH, SORTED, LIST, STREAM = 1, 2, 3, 4, 5
 NAMES, VALUES, BOTH = 1, 2, 3
 POSITION_BITS = POSITION
+SMALL_MAX = SMALL
 
 
 cpdef bytes score_text(double score):
@@ -509,6 +511,7 @@ cdef class CollectionIndex:
         if old == NULL:
             one.slot = <uint32_t>self.count
             self.count += 1
+            self.is_sorted = False
         else:
             one.next = old.next
             one.slot = old.slot
@@ -525,6 +528,7 @@ cdef class CollectionIndex:
         cdef Py_ssize_t i, count
         place[0] = one.next
         self.count -= 1
+        self.is_sorted = False
         self.all[one.slot] = self.all[self.count]
         self.all[one.slot].slot = one.slot
         self.fingerprint ^= one.print
@@ -783,6 +787,23 @@ cdef class CollectionIndex:
 
     # Reads of any kind of collection.
 
+    cdef int sort_small(self) except -1:
+        """Sort `all` by name if this is a small hash or set. It stays sorted until an element comes or goes."""
+        cdef Element* found[SMALL]
+        cdef Py_ssize_t i
+        if self.is_sorted or self.has_order or not 0 < self.count <= SMALL:
+            return 0
+        memcpy(found, self.all, self.count * sizeof(Element*))
+        _copies = self.make_whole(found, self.count, NAME_ON_DISK) if self.disk_bytes else None
+        sort_names(found, self.count, self.kind == SET)
+        for i in range(self.count):
+            # A copy has the slot of its original.
+            found[i] = self.all[found[i].slot]
+            found[i].slot = <uint32_t>i
+        memcpy(self.all, found, self.count * sizeof(Element*))
+        self.is_sorted = True
+        return 0
+
     cdef bytes value(self, const Element* one):
         if one.flags & VALUE_ON_DISK:
             return self.value_on_disk(one)
@@ -797,16 +818,19 @@ cdef class CollectionIndex:
 
     cpdef list names(self):
         cdef Py_ssize_t i
+        self.sort_small()
         self.check_read(self.all, self.count, NAME_ON_DISK)
         return [self.name(self.all[i]) for i in range(self.count)]
 
     cpdef list values(self):
         cdef Py_ssize_t i
+        self.sort_small()
         self.check_read(self.all, self.count, VALUE_ON_DISK)
         return [self.value(self.all[i]) for i in range(self.count)]
 
     def items(self):
         cdef Py_ssize_t i
+        self.sort_small()
         self.check_read(self.all, self.count, ON_DISK)
         return [(self.name(self.all[i]), self.value(self.all[i])) for i in range(self.count)]
 
@@ -819,6 +843,8 @@ cdef class CollectionIndex:
             raise ValueError("count must be at least 1")
         if cursor < 0 or cursor >> POSITION:
             return 0, found
+        if cursor == 0 and self.count <= min(count, SMALL) and self.disk_bytes <= self.read_bytes_max:
+            return 0, self.entries(0, self.count) if self.has_order else self.items()
         first = <uint64_t>cursor << (64 - POSITION)
         for i in range(<Py_ssize_t>(first >> (64 - self.bits)) << 1, <Py_ssize_t>2 << self.bits):
             one = self.half(i)
@@ -870,15 +896,20 @@ cdef class CollectionIndex:
             marker = c'%'
         elif protocol == 3 and self.kind == SET:
             marker = c'~'
+        self.sort_small()
         found = <Element**>malloc((self.count + 1) * sizeof(Element*))
         if found == NULL:
             raise MemoryError
-        for i in range(<Py_ssize_t>2 << self.bits):
-            one = self.half(i)
-            while one != NULL:
-                found[count] = one
-                count += 1
-                one = one.next
+        if self.is_sorted:
+            count = self.count
+            memcpy(found, self.all, count * sizeof(Element*))
+        else:
+            for i in range(<Py_ssize_t>2 << self.bits):
+                one = self.half(i)
+                while one != NULL:
+                    found[count] = one
+                    count += 1
+                    one = one.next
         try:
             _copies = self.make_whole(found, count, part) if self.disk_bytes else None
             return reply_of(found, count, part, marker)

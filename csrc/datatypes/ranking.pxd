@@ -3,9 +3,11 @@
 # The order is a list of blocks of at most BLOCK_MAX elements. A rank is the sum of the blocks before it, which are counted in one
 # array: 100,000 elements have some 800 blocks, summed in 0.1 us. Whatever changes the order moves at most one block.
 
-from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcmp, memmove
+
+from resp_text cimport to_int64
 
 cdef enum:
     BLOCK_MIN = 16
@@ -57,6 +59,33 @@ cdef inline const char* value_of(const Element* one) noexcept nogil:
 cdef inline int compare_names(const char* left, Py_ssize_t left_length, const char* right, Py_ssize_t right_length) noexcept nogil:
     cdef int order = memcmp(left, right, min(left_length, right_length))
     return order if order else (left_length > right_length) - (left_length < right_length)
+
+
+cdef inline bint is_before(const Element* left, const Element* right, bint numeric) noexcept nogil:
+    """Compare two names in memory. With `numeric`, integers come first and ascend."""
+    cdef int64_t left_number = 0, right_number = 0
+    cdef bint is_left = numeric and to_int64(<const uint8_t*>name_of(left), left.name_length, &left_number)
+    cdef bint is_right = numeric and to_int64(<const uint8_t*>name_of(right), right.name_length, &right_number)
+    if is_left or is_right:
+        return is_left and (not is_right or left_number < right_number)
+    return compare_names(name_of(left), left.name_length, name_of(right), right.name_length) < 0
+
+
+cdef inline void sort_names(Element** elements, Py_ssize_t count, bint numeric) noexcept nogil:
+    """A binary insertion sort, because a few hundred elements are mostly in order already."""
+    cdef Py_ssize_t i, low, high, middle
+    cdef Element* moved
+    for i in range(1, count):
+        moved, low, high, middle = elements[i], 0, i, i - 1
+        while low < high:
+            if is_before(moved, elements[middle], numeric):
+                high = middle
+            else:
+                low = middle + 1
+            # A removal leaves the greatest element in the middle, and each later one passes only that.
+            middle = i - 2 if middle == i - 1 else (low + high) >> 1
+        memmove(elements + low + 1, elements + low, (i - low) * sizeof(Element*))
+        elements[low] = moved
 
 
 cdef inline Py_ssize_t name_bytes(const Element* one) noexcept nogil:

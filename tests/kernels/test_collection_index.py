@@ -213,7 +213,7 @@ def test_many_elements_come_in_columns(twin):
     digests, names, values = (b"".join(column) for column in zip(*rows, strict=True))
     lengths = [struct.pack(f"={len(rows)}I", *(len(row[at]) for row in rows)) for at in (1, 2)]
     made.load(len(rows), digests, names, lengths[0], values, lengths[1])
-    assert made.items() == [(b"%d" % i, b"v" * i) for i in range(100)]
+    assert made.items() == sorted((b"%d" % i, b"v" * i) for i in range(100))
     with pytest.raises(ValueError, match="than"):
         made.load(len(rows), digests, names, lengths[0], values[:-1], lengths[1])
     with pytest.raises(ValueError, match="needed"):
@@ -275,7 +275,7 @@ def test_each_element_is_in_one_page_while_others_come_and_go(twin):
 
 
 @TWINS
-@pytest.mark.parametrize("count", [0, 2, 5, 70, 300])
+@pytest.mark.parametrize("count", [0, 2, 5, 70, 300, 512, 513])
 def test_replies_have_one_order_whatever_the_order_of_the_writes(twin, count):
     """A client may get HKEYS from one node and HVALS from another, and put them side by side."""
     items = [(b"field %d" % number, b"%d" % number) for number in range(count)]
@@ -283,6 +283,18 @@ def test_replies_have_one_order_whatever_the_order_of_the_writes(twin, count):
     for part in (native.NAMES, native.VALUES, native.BOTH):
         assert one.encode(part, 2) == other.encode(part, 2)
     assert one.encode(native.NAMES, 2).split(b"\r\n")[2::2] == [name for name, _ in one.page(0, 1000)[1]]
+    assert (one.page(0, 1000)[1] == sorted(items)) == (count <= twin.SMALL_MAX)
+
+
+@TWINS
+def test_a_small_set_has_its_integers_first_after_any_change(twin):
+    names = [b"%d" % number for number in (-(2**63), -10, -9, 0, 9, 10, 2**63 - 1)]
+    names += [b"", b"-0", b"01", b"%d" % 2**63, b"a"]
+    made = empty(twin, native.SET)
+    for name in random.Random(1).choices(names, k=200):
+        if not made.remove(address(native.SET, name)[0]):
+            made.put(*address(native.SET, name), written(100, b""))
+        assert made.names() == [name for name in names if name in made]
 
 
 @TWINS

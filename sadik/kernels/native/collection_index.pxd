@@ -43,6 +43,7 @@ cdef class CollectionIndex:
     cdef Py_ssize_t count, room
     cdef Order order
     cdef bint has_order, has_scores, has_expiries, is_marked
+    cdef bint is_sorted         # `all` is in the order of names
     cdef bint is_floor_fixed    # a higher floor might end the expiry of a field, and spare its increments
     cdef readonly int64_t expired_at_ms
     cdef uint64_t* notes        # `low` of the latest changes, in a ring; NULL until the first one after a mark
@@ -87,6 +88,7 @@ cdef class CollectionIndex:
     cpdef int64_t next_expiry(self) noexcept
     cpdef Py_ssize_t count_expired(self, int64_t now_ms) noexcept
     cpdef expire(self, int64_t now_ms)
+    cdef int sort_small(self) except -1
     cdef bytes value(self, const Element* one)
     cpdef bytes encode(self, int part, int protocol)
     cdef int check_sorted(self) except -1

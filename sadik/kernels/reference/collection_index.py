@@ -14,6 +14,7 @@ The reference uses a dict, a list and a sorted list.
 from __future__ import annotations
 
 import math
+import re
 import struct
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable
@@ -39,9 +40,13 @@ NAMES: Final = 1
 VALUES: Final = 2
 BOTH: Final = 3
 POSITION_BITS: Final = 52
+SMALL_MAX: Final = 512
+"""A hash or set of up to this many elements is read in the order of names. A set's integers come first and
+ascend. Applications rely on an order, because Redis keeps such collections in a listpack or intset."""
 
 _STEP: Final = 0x9E3779B97F4A7C15
 _PARTS_MAX: Final = 16
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _NOTES: Final = 128
 _WALKED_MAX: Final = 128
 _PASSES_MAX: Final = 8
@@ -424,6 +429,18 @@ class CollectionIndex:
 
     # Reads of any kind of collection.
 
+    def _name_order(self, element: _Element) -> tuple[int, bytes]:
+        name = element.name
+        is_integer = self.kind == SET and _INTEGER.fullmatch(name) and -(2**63) <= int(name) < 2**63
+        return int(name) if is_integer else 2**63, name
+
+    def _listed(self) -> list[_Element]:
+        """All elements, after sorting those of a small hash or set in place."""
+        if self.kind < SORTED and len(self._all) <= SMALL_MAX:
+            self._all.sort(key=self._name_order)
+            self._slots = {element.low: slot for slot, element in enumerate(self._all)}
+        return self._all
+
     def _value(self, one: _Element) -> bytes:
         return score_text(one.score) if self.kind == SORTED else one.value
 
@@ -439,26 +456,28 @@ class CollectionIndex:
         return None if one is None else self._value(one)
 
     def names(self) -> list[bytes]:
-        return [one.name for one in self._all]
+        return [one.name for one in self._listed()]
 
     def values(self) -> list[bytes]:
-        return [self._value(one) for one in self._all]
+        return [self._value(one) for one in self._listed()]
 
     def items(self) -> list[tuple[bytes, bytes]]:
         """Names with their values, as ``get`` gives them."""
-        return [(one.name, self._value(one)) for one in self._all]
+        return [(one.name, self._value(one)) for one in self._listed()]
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, bytes]]]:
         """The next cursor, and about ``count`` >= 1 items from ``cursor`` on. A scan begins and ends at 0.
 
         An element that exists throughout the scan is in exactly one page. A page exceeds ``count`` if
-        positions are equal.
+        positions are equal. A small collection that fits the first page is ordered by name or rank.
         """
         if count < 1:
             raise ValueError("count must be at least 1")
         shift = 64 - POSITION_BITS
         if not 0 <= cursor < 1 << POSITION_BITS:
             return 0, []
+        if cursor == 0 and len(self) <= min(count, SMALL_MAX):
+            return 0, self.entries(0, len(self)) if self.kind >= SORTED else self.items()
         rest = sorted((one for one in self._all if one.low >> shift >= cursor), key=lambda one: one.low)
         while count < len(rest) and rest[count].low >> shift == rest[count - 1].low >> shift:
             count += 1
@@ -488,7 +507,7 @@ class CollectionIndex:
     def encode(self, part: int, protocol: int) -> bytes:
         """The Redis reply of NAMES (SMEMBERS, HKEYS), VALUES (HVALS) or BOTH (HGETALL) in protocol 2 or 3.
 
-        The elements are in the order of their digests, so all nodes give the same reply.
+        Over ``SMALL_MAX`` elements are in the order of their digests, so all nodes give the same reply.
         """
         if self.kind >= SORTED or not NAMES <= part <= BOTH or not 2 <= protocol <= 3:
             raise ValueError("there is no such reply")
@@ -500,7 +519,7 @@ class CollectionIndex:
         elif part == BOTH:
             count *= 2
         parts = [b"%b%d\r\n" % (marker, count)]
-        for one in sorted(self._all, key=lambda one: one.low):
+        for one in self._listed() if len(self) <= SMALL_MAX else sorted(self._all, key=lambda one: one.low):
             parts += [_bulk(one.name)] * bool(part & NAMES) + [_bulk(one.value)] * bool(part & VALUES)
         return b"".join(parts)
 

@@ -166,6 +166,7 @@ def test_hash():
         assert whole.pop("expires_at_ms") > 0
         fields = {"name": "Anna", "age": "42", "balance": "0.5"}
         assert whole == {"fields": fields, "size": 3, "cursor": None}
+        assert list(whole["fields"]) == sorted(fields)
         assert (await api.get("hashes/0/ann?field=age&field=town"))["fields"] == {"age": "42"}
         half = {"set": {"town": "Ulm"}, "increment": {"name": 1}}
         assert await api.refused("POST", "hashes/0/ann", half) == (400, "ERR", "unknown")

@@ -23,13 +23,14 @@ def ask(*lines: str) -> list[object]:
 
 
 def test_pages_have_every_member_once() -> None:
-    cursor, seen = b"0", []
+    cursor, seen, long = b"0", [], [name * 1000 for name in FILL[2:]]
     while True:
-        ((cursor, found),) = ask(f"sscan s {cursor.decode()} count 7")
+        cursor, found = decode(replies([[*FILL[:2], *long], words(f"sscan s {cursor.decode()} count 7")])[1])
+        assert len(found) <= 7
         seen += found
         if cursor == b"0":
             break
-    assert sorted(seen) == FILL[2:]
+    assert sorted(seen) == long
     ((_, found),) = ask("sscan s 0 count 1000 match m0?")
     assert sorted(found) == [b"m%02d" % number for number in range(10)]
 
