@@ -11,7 +11,7 @@ from version_set cimport (
     ENTRY_BYTES, FLAG_TOMBSTONE, HEAD_BYTES, HEADER_BYTES, KIND_HEAD, KIND_TOTAL, Set, actor_of, body_bytes, expires_of, flags_of, kind_of, load64,
     metadata_bytes, payload_bytes, stamp_of, store64, write_head, write_header,
 )
-from version_walk cimport is_live, mix, put_entries
+from version_walk cimport greatest_stamp, is_live, mix, put_entries
 
 cdef extern from *:
     """
@@ -33,6 +33,7 @@ cdef enum:
     HEAD_PAYLOAD = 17       # floor 8, created 8, kind 1
     FIELD_METADATA = 17     # of a field's head: floor 8, reach 8, has a value 1. A dead head adds its expiry, 8
     STAMP_SHIFT = 16        # a stamp begins with Unix milliseconds
+    SERIES_GAP = 128        # stamps that stay free below a backdated series
     FOLD = 0                # the actor of the total that sums up all ended series
 
 
@@ -56,7 +57,7 @@ cdef inline bint is_head(const uint8_t* head) noexcept nogil:
 
 
 cdef inline uint64_t since_of(const uint8_t* head, const uint8_t* body) noexcept nogil:
-    """The stamp of the first increment in a series."""
+    """The stamp at which a series starts."""
     return load64(body + metadata_bytes(head))
 
 
@@ -280,11 +281,11 @@ cdef inline Py_ssize_t increment_room(Py_ssize_t length) noexcept nogil:
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t put_increment(
-    uint8_t* out, const Set* source, uint64_t bottom, uint64_t actor, uint64_t stamp, int128 delta, bint whole
+    uint8_t* out, const Set* source, uint64_t bottom, uint64_t actor, uint64_t stamp, int128 delta, uint64_t earliest
 ) noexcept nogil:
     """Write a copy of `source` after an increment, without its hidden totals; returns the length.
 
-    `delta` counts units, or whole numbers if `whole` is set.
+    `delta` counts units. A new series is backdated, at most to `earliest`, unless that is 0.
     """
     cdef Py_ssize_t i, at = 0, own, offset = 0, entry_count, kept = 0
     cdef uint64_t since = stamp, name
@@ -294,13 +295,14 @@ cdef inline Py_ssize_t put_increment(
     cdef uint8_t* out_body
     cdef int128 total
     cdef bint pending = True
-    if whole:
-        delta *= UNIT
     own = own_series(source, bottom, actor, stamp, &at)
     if own >= 0:
         since = load64(source.bodies + at)
         memcpy(&total, source.bodies + at + 8, 16)
         delta += total
+    elif earliest:
+        since = max(greatest_stamp(source.entries, source.entry_count), bottom, earliest)
+        since = since + SERIES_GAP if since < stamp and stamp - since > SERIES_GAP else stamp
     name = series_name(actor, since)
     head = source.heads
     for i in range(source.value_count):

@@ -111,7 +111,7 @@ cpdef bint may_lapse(bytes data) except -1:
     return set_may_lapse(&source)
 
 
-cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta):
+cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta, uint64_t earliest=0):
     cdef Py_buffer view
     cdef Set source
     cdef int128 units
@@ -128,7 +128,7 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
         if stamp <= greatest_stamp(source.entries, source.entry_count) or stamp <= bottom:
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
         result = PyBytes_FromStringAndSize(NULL, increment_room(view.len))
-        length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, stamp, units, False)
+        length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, stamp, units, earliest)
         return PyBytes_AS_STRING(result)[:length]
     finally:
         PyBuffer_Release(&view)

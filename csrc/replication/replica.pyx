@@ -154,7 +154,7 @@ cdef uint64_t as_stamp(number, str name) except? 0:
 
 cpdef apply(
     Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
-    bint asks=False, stamp_earliest=0,
+    bint asks=False, stamp_earliest=0, series_earliest=0,
 ):
     require(batch, "batch")
     cdef Stored source = Stored()
@@ -166,6 +166,7 @@ cpdef apply(
     work.stamp_first = as_stamp(stamp_first, "stamp_first")
     work.stamp_limit = as_stamp(stamp_limit, "stamp_limit")
     work.stamp_earliest = as_stamp(stamp_earliest, "stamp_earliest")
+    work.series_earliest = as_stamp(series_earliest, "series_earliest")
     # This time and a time to live are both below 2**62, so their sum fits into an int64.
     if now_ms < 0 or now_ms >> 62:
         raise ValueError("now_ms must be Unix milliseconds")

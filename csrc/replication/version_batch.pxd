@@ -95,6 +95,7 @@ cdef struct Work:
     uint64_t stamp_first
     uint64_t stamp_limit
     uint64_t stamp_earliest  # updates are backdated, but not below this stamp; 0 if they are not
+    uint64_t series_earliest  # that bound for the series that an ADD starts
     int64_t now_ms
     Py_ssize_t value_bytes_max
     Py_ssize_t appended
@@ -337,7 +338,8 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
         # A write before it was refused, so the set is longer than was expected.
         return AGAIN_STATUS
     work.set_offsets[i + 1] += put_increment(
-        work.sets + work.set_offsets[i], source, view.bottom, work.actor, stamp, units, False
+        work.sets + work.set_offsets[i], source, view.bottom, work.actor, stamp, units,
+        work.series_earliest if work.kinds[i] == ADD_KIND else 0,
     )
     work.stamp_last = max(work.stamp_last, stamp)
     return OK_STATUS

@@ -26,6 +26,7 @@ SCRIPTS = {
     "SWAP_IN_ALL": "if redis.call('HVALS', KEYS[1])[1] == 'old' then "
     "redis.call('HSET', KEYS[1], 'f', 'stale') end",
     "DROP_FIELD": "if redis.call('HGET', KEYS[1], 'f') == 'old' then redis.call('HDEL', KEYS[1], 'f') end",
+    "COUNT": "return redis.call('INCR', KEYS[1])",
     "SET_ALL": "for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1]) end",
 }
 
@@ -212,5 +213,93 @@ def test_a_value_with_a_short_life_leaves_nothing_in_the_end():
         assert await nodes.caller("n1")("SET", "k", "v", "PX", 50) == OK
         await nodes.pass_s(15)
         assert [nodes.holds(name, b"k") for name in NAMES] == [b""] * 3
+
+    play(story)
+
+
+async def histories(nodes: Nodes, before: str, one: str, other: str, read: str) -> set[str]:
+    """The two replies and the stored result of many races, as words."""
+    rng, found = random.Random(1), set()
+    callers = [nodes.caller(name) for name in NAMES]
+    await nodes.pass_s(1)
+    # Some messages take longer than a round trip to the third replica.
+    nodes.delay = lambda: rng.choice([0.001, 0.001, 0.05])
+    for number in range(RACES):
+        key, (first, second) = f"{{k{number}}}", rng.sample(callers, 2)
+        await send(first, before, key)
+        await nodes.pass_s(0.06)
+        replies = await asyncio.gather(send(first, one, key, number % 3 / 1000), send(second, other, key))
+        found.add(" ".join(str(reply[-1]) for reply in [*replies, await send(first, read, key)]))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("before", "increment", "early", "late"),
+    [
+        ("SET $ 5", "INCR $", 6, 101),
+        ("", "INCR $", 1, 101),
+        ("SET $ 5 EX 100", "DECRBY $ 2", 3, 98),
+        ("INCR $; DEL $", "INCRBYFLOAT $ 0.5", 0.5, 100.5),
+        ("SET $ 5", "EVAL COUNT 1 $", 6, 101),
+        ("", "SET $ 0 NX; INCR $", 1, 101),
+        ("HSET $ f 5", "HINCRBY $ f 1", 6, 101),
+        ("", "HINCRBY $ f 1", 1, 101),
+        ("HSET $ g 5", "HINCRBYFLOAT $ f 0.5", 0.5, 100.5),
+    ],
+)
+def test_an_increment_is_wholly_before_or_after_a_blind_write(before, increment, early, late):
+    async def story(nodes: Nodes) -> None:
+        write, read = ("HMSET $ f 100", "HGET $ f") if increment[0] == "H" else ("SET $ 100", "GET $")
+        found = await histories(nodes, before, increment, write, read)
+        assert found <= {f"{early} {OK} 100", f"{late} {OK} {late}"}
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("before", "right"),
+    [
+        ("HSET $ g 1", {"1 0 b", "0 1 a", "1 1 a", "1 1 b"}),
+        ("HSET $ g 1 f 1; HDEL $ f", {"1 0 b", "0 1 a", "1 1 a", "1 1 b"}),
+        ("HSET $ f 1", {"0 0 a", "0 0 b"}),
+    ],
+)
+def test_the_first_of_two_hsets_counts_a_new_field(before, right):
+    async def story(nodes: Nodes) -> None:
+        assert await histories(nodes, before, "HSET $ f a", "HSET $ f b", "HGET $ f") <= right
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("before", "one", "other", "read", "wrong"),
+    [
+        ("SADD $ x", "SADD $ m", "SADD $ m", "SCARD $", "0 0 2"),
+        ("SET $ 5", "INCR $", "EXPIRE $ 100", "GET $", "6 1 5"),
+        ("SET $ 5; DEL $", "INCR $", "SETNX $ 0", "GET $", "1 1 0"),
+    ],
+)
+def test_an_addition_counts_despite_an_update_at_another_coordinator(before, one, other, read, wrong):
+    async def story(nodes: Nodes) -> None:
+        await send(nodes.caller("n1"), 'SADIK.BUCKET SET {"updates":"anywhere"}', "")
+        await nodes.pass_s(3)
+        assert wrong not in await histories(nodes, before, one, other, read)
+
+    play(story)
+
+
+@pytest.mark.parametrize("increment", ["INCRBY", "INCRBYFLOAT"])
+def test_an_increment_stays_above_an_expired_value_that_arrives_late(increment):
+    async def story(nodes: Nodes) -> None:
+        caller = nodes.caller("n1")
+        assert await caller("SET", "k", 5, "EX", 13) == OK
+        late = nodes.digest(b"k"), digest.address_name(BUCKET, b"k"), nodes.holds("n1", b"k")
+        await nodes.pass_s(13)
+        while any(nodes.holds(name, b"k") for name in NAMES):
+            await nodes.pass_s(0.05)
+        await caller(increment, "k", 1)
+        for name in NAMES:
+            nodes.node(name).store.merge_items([late])
+        assert await caller("GET", "k") == "1"
 
     play(story)

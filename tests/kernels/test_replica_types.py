@@ -60,7 +60,17 @@ def applied(
         b"".join(data),
         struct.pack(f"={len(offsets)}q", *offsets),
     )
-    twin.apply(batch, stored, 9, stamp(4), stamp(60_000), NOW, asks=asks, stamp_earliest=earliest)
+    twin.apply(
+        batch,
+        stored,
+        9,
+        stamp(4),
+        stamp(60_000),
+        NOW,
+        asks=asks,
+        stamp_earliest=earliest,
+        series_earliest=earliest,
+    )
     return batch
 
 

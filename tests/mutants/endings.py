@@ -9,6 +9,7 @@ from typing import Any
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import typed, versions
+from sadik.node.data.fence import FencedBackdating
 from sadik.node.repair.exchange_rounds import Exchanges
 from tests.mutants.mutant import replaced, wrapped_handlers
 
@@ -56,4 +57,11 @@ def _with_heads_before_their_expiry(stored: bytes) -> bytes:
 def a_hidden_element_waits_for_its_key() -> Iterator[None]:
     """An element that is newer than the delete of its key stays hidden until the key has a head again."""
     with replaced(Reviver, "revive", lambda self, *arguments: None):
+        yield
+
+
+@contextmanager
+def a_series_is_not_backdated() -> Iterator[None]:
+    """A counter's first increment is added to a concurrent SET, although its reply does not include it."""
+    with replaced(FencedBackdating, "series_earliest", lambda self, *arguments: 0):
         yield

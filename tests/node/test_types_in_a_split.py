@@ -211,3 +211,18 @@ def test_both_sides_push_and_pop_and_the_jobs_stand_in_the_order_of_time(exists:
             assert await everywhere(one, b"LRANGE", b"q", b"0", b"-1") == [b"a", b"b", b"c", b"d"]
 
     run(story())
+
+
+def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increments() -> None:
+    async def story() -> None:
+        async with cluster(3) as one:
+            await split(one)
+            await one.pass_s(3)
+            assert await one.connect("n2").call(b"SET", b"k", b"100") == b"+OK\r\n"
+            await one.pass_s(0.01)
+            assert await one.connect("n1").call(b"INCR", b"k") == b":1\r\n"
+            await one.heal()
+            await one.settle()
+            assert await everywhere(one, b"GET", b"k") == b"101"
+
+    run(story())

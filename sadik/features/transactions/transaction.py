@@ -312,6 +312,12 @@ class Transaction(RecordOwner):
         least = backdating.least(record.digest, record.stored, known, self.actor, self.bucket.evicts)
         return max(stamp, min(least, fresh))
 
+    def series_earliest(self, record: Record, fresh: int) -> int:
+        """Backdate the increments of strings and fields, which race with blind writes (``RecordOwner``)."""
+        if not self.asks or record.is_foreign or record.element_kind > _HASH:
+            return 0
+        return self._store.backdating.series_earliest(fresh, self.bucket.evicts)
+
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Remember how to undo a change (``RecordOwner``)."""
         self.log.append(record)

@@ -186,6 +186,7 @@ def apply(
     value_bytes_max: int = 0xFFFFFFFF,
     asks: bool = False,
     stamp_earliest: int = 0,
+    series_earliest: int = 0,
 ) -> int:
     """Run a batch's reads and writes on version sets in arrival order: the one loop of the data path.
 
@@ -215,6 +216,7 @@ def apply(
             AGAIN.
         stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
             on that is above all it knows, its floor, and the expiry of a counter or collection.
+        series_earliest: The ``earliest`` of ``typed.increment`` for an ADD.
     Returns:
         The greatest stamp minted, 0 when none was: the clock must not fall behind it.
     Raises:
@@ -224,6 +226,7 @@ def apply(
     for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
         _check_uint64(number, name)
     _check_uint64(stamp_earliest, "stamp_earliest")
+    _check_uint64(series_earliest, "series_earliest")
     if not 0 <= now_ms < _TIME_LIMIT:
         raise ValueError("now_ms must be Unix milliseconds")
     payloads = _payloads(batch, len(held))
@@ -256,7 +259,9 @@ def apply(
             continue
         status, view = columns.AGAIN, None
         place_of_stamp = len(held) - 1 if batch.kinds[i] == SET and i not in replaced else i
-        clock = _Clock(actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, now_ms)
+        clock = _Clock(
+            actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, series_earliest, now_ms
+        )
         if current is not None and place not in blocked:
             status, view = _see(batch, i, current, key, clock)
         exists = view is not None and (view.value is not None or view.total is not None)
@@ -332,6 +337,7 @@ class _Clock(NamedTuple):
     stamp_reserved: int
     stamp_limit: int
     stamp_earliest: int
+    series_earliest: int
     now_ms: int
 
     def stamp(self, known: int) -> int:
@@ -426,7 +432,9 @@ def _add(
     stamp = clock.stamp(max(stamp_max(current), view.bottom))
     if not stamp:
         return columns.CLOCK, b""
-    return columns.OK, increment(current, view.bottom, clock.actor, stamp, amount * _UNIT)
+    return columns.OK, increment(
+        current, view.bottom, clock.actor, stamp, amount * _UNIT, clock.series_earliest
+    )
 
 
 def _score(

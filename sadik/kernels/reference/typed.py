@@ -2,7 +2,7 @@
 
 A version set may hold two kinds of values beside strings (kind 0) and tombstones:
 
-* **TOTAL**: the sum of one node's increments in a row, its *series*. Payload: the stamp of the first one
+* **TOTAL**: the sum of one node's increments in a row, its *series*. Payload: the stamp of its start
   (u64), the sum (i128, in units of 10**-17). Its actor is named after the node's actor and that stamp, so a
   series is replaced by its own continuation only. A node extends a series for ten days after its last
   increment, and begins another one then.
@@ -77,6 +77,8 @@ STREAM: Final = 5
 
 _QUIET: Final = 864_000_000 << 16
 """Ten days in stamps."""
+_SERIES_GAP: Final = 128
+"""Half of ``stamps.GAP``: a series starts above concurrent backdated updates, but below blind writes."""
 _TOTAL: Final = struct.Struct("<Q16s")
 _HEAD: Final = struct.Struct("<QQB")
 
@@ -258,17 +260,21 @@ def created(data: bytes, kind: int) -> int:
     return max([head[1] for head in heads if head[2] == kind], default=0)
 
 
-def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int) -> bytes:
+def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int, earliest: int = 0) -> bytes:
     """``data`` after an increment by ``delta`` units: the actor's series goes on, or begins.
 
+    Args:
+        earliest: If it is not 0, a new series is backdated to just above this stamp and all that the set
+            knows. A concurrent SET then resets it. The increment's dot still has ``stamp``.
     Raises:
         InvalidRequest: ``stamp`` is not greater than all that the set knows.
         OverflowError: ``delta`` has more than 128 bits.
     """
     entries, values = decode(data)
-    if stamp <= max([bottom, *(seen for _, seen in entries)]):
+    known = max([bottom, *(seen for _, seen in entries)])
+    if stamp <= known:
         raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
-    since = stamp
+    since = min(stamp, max(known, earliest) + _SERIES_GAP) if earliest else stamp
     for value in values:
         series = _series(value)
         if (

@@ -179,6 +179,7 @@ class Batches:
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
         self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, routes.has_earlier
+        self._store.backdating.note_unreachable(self.view.up.count(False))
         self._has_replicas = len(self.view.nodes) > 1
         self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
         # The properties of the bucket that was routed last, and the rules that follow from them.

@@ -22,6 +22,7 @@ from typing import Final
 
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
+from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data import amounts
 from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
@@ -113,7 +114,7 @@ class _Read:
             # Only a handler finds out whether a collection has an element. A DELETE has ended it anyway.
             return self._change == columns.DELETE
         payload = amounts.shown(view)
-        if payload is None:
+        if payload is None or (self._change == columns.SET and self._is_first_write()):
             batch.answer(self._i, columns.NOTHING)
             if self._change == columns.DELETE and self._had_ended():
                 # Other replicas know that the value had ended before, so this delete counts nothing.
@@ -130,6 +131,24 @@ class _Read:
             return False
         is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
         return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
+
+    def _is_first_write(self) -> bool:
+        """True if an element exists only through concurrent writes that are ordered after this one.
+
+        Two HSETs of a new field can each read the other's write, and one of them must count the field.
+        """
+        flight, i = self._flight, self._i
+        if self.kind != typed.HASH and not are_updates_anywhere(flight.bucket(i).properties):
+            # One node coordinates these writes, so any other write was earlier, whatever its timestamp.
+            return False
+        (own,) = versions.decode(self._batch.set(self.write))[1]
+        entries, values = versions.decode(_seen(flight, i))
+        earlier = [value for value in values if (value.stamp, value.actor) < (own.stamp, own.actor)]
+        # A later write may have replaced the value that the local replica had.
+        return earlier != values and not any(
+            has_value(typed.look(stored, self._floor, self._now_ms, True))
+            for stored in (versions.encode(entries, earlier), flight.after(i))
+        )
 
     def _had_ended(self) -> bool:
         """True if other replicas know that a delete had nothing to remove. The read has found nothing."""

@@ -283,12 +283,23 @@ class BatchStore(RecordOwner):
         gap = GAP if batch.writes and (asks or has_asked) else 0
         stamp_first, stamp_limit, now_ms = self.hybrid.begin(gap + batch.count)
         self.applied_at = now_ms << STAMP_LOGIC_BITS
-        stamp_first, earliest = stamp_first + gap, 0
-        if has_asked:
-            is_cache = True in [span.bucket.evicts for span in batch.spans]
-            earliest = max(self.backdating.earliest(now_ms, self.horizon, is_cache), self.backdating.floor)
+        stamp_first, earliest, series_earliest = stamp_first + gap, 0, 0
+        if has_asked or (gap and columns.ADD in batch.kinds):
+            backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
+            series_earliest = backdating.series_earliest(stamp_first, is_cache)
+            if has_asked:
+                earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.floor)
         stamp_last = replica.apply(
-            batch, stored, self.actor, stamp_first, stamp_limit, now_ms, self._value_bytes_max, asks, earliest
+            batch,
+            stored,
+            self.actor,
+            stamp_first,
+            stamp_limit,
+            now_ms,
+            self._value_bytes_max,
+            asks,
+            earliest,
+            series_earliest,
         )
         if not stamp_last:
             return 0

@@ -15,13 +15,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from sadik.causality.clock import HybridClock
+from sadik.causality.clock import STAMP_MAX, HybridClock
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.data.stamps import Backdating
 
 STEP: Final = 4096
 """The number of unreplicated updates of one record that the next coordinator outranks; 1/16 ms in stamps."""
+SERIES_REACH: Final = stamp_at(500)
+"""The most that a series of increments is backdated.
+
+An expired value hides the series that start before its expiry, and one replica may still have a value that
+the others have removed. So this is the garbage collector's ``GRACE_MS`` less the default clock skew.
+"""
 _SKIPPED_MAX: Final = 16_384
 
 
@@ -38,6 +44,8 @@ class FencedBackdating(Backdating):
         super().__init__(0)
         self.fence = self.changes = self.floor = 0
         self._hybrid = hybrid
+        # The stamp at which the last possible network partition ended; STAMP_MAX during one.
+        self._healed = 0
         # By digest, the stamp that a record has skipped to. Repeated skips could overtake a blind write.
         self._skipped: dict[bytes, int] = {}
 
@@ -66,6 +74,21 @@ class FencedBackdating(Backdating):
         # A nearer fence may come from this node's own wrong clock, and the hybrid clock never goes back.
         if self._hybrid.wall() + stamp_at(1) <= fence <= self._hybrid.limit():
             self._hybrid.advance(fence)
+
+    def note_unreachable(self, count: int) -> None:
+        """Note the number of unreachable nodes. Two may be a quorum that takes writes of its own."""
+        if count > 1:
+            self._healed = STAMP_MAX
+        elif self._healed == STAMP_MAX:
+            self._healed = self._hybrid.wall()
+
+    def series_earliest(self, fresh: int, is_cache: bool) -> int:
+        """The stamp above which a new series of increments starts, given a new stamp of the clock.
+
+        A series stays above the fence, because a failed update would otherwise hide all its increments.
+        It is not backdated into a network partition, where an earlier DEL on the other side would do that.
+        """
+        return max(fresh - SERIES_REACH, self.fence, self._healed, self.evicted if is_cache else 0)
 
     def least(self, digest: bytes, stored: bytes, known: int, actor: int, is_cache: bool) -> int:
         """The least stamp at which an update outranks those of earlier coordinators.

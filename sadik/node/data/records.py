@@ -94,6 +94,10 @@ class RecordOwner(DotSource):
         """Raise a backdated stamp above the failed updates of earlier coordinators, at most to ``fresh``."""
         return stamp
 
+    def series_earliest(self, record: Record, fresh: int) -> int:
+        """The stamp to which a new series of increments may be backdated; 0 if it may not be."""
+        return 0
+
     def before_change(self, record: Record, ends_key: bool) -> None:
         """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
 
@@ -346,7 +350,8 @@ class Record:
                 self._write(None, 0, shown or b"", self._expires_at_ms, self._metadata())
         self._look()
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
-        written = typed.increment(self.stored, self.bottom, self.dot_source.actor, stamp, units)
+        earliest = 0 if self.journal is None else self.journal.series_earliest(self, stamp)
+        written = typed.increment(self.stored, self.bottom, self.dot_source.actor, stamp, units, earliest)
         if len(written) > _FEW_TOTALS_BYTES:
             entries, values = versions.decode(written)
             if len(values) > SERIES_MAX:

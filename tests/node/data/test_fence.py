@@ -86,3 +86,20 @@ def test_a_change_under_a_wrong_clock_leaves_no_trace_after_the_next() -> None:
 
 def test_a_cache_without_evictions_is_fenced_like_any_bucket() -> None:
     assert least(after_a_change()[0], KNOWN, is_cache=True) == KNOWN + STEP
+
+
+def test_a_series_starts_above_the_fence_and_the_evictions_and_within_half_a_second() -> None:
+    backdating, _, _ = after_a_change()
+    backdating.evicted = NOW + stamp_at(50)
+    assert backdating.series_earliest(NOW + stamp_at(100), False) == backdating.fence
+    assert backdating.series_earliest(NOW + stamp_at(100), True) == backdating.evicted
+    assert backdating.series_earliest(NOW + stamp_at(900), True) == NOW + stamp_at(400)
+
+
+def test_a_series_is_not_backdated_into_a_network_partition() -> None:
+    backdating, wall, _ = after_a_change()
+    backdating.note_unreachable(2)
+    assert backdating.series_earliest(NOW, False) > NOW + stamp_at(1000)
+    for wall.offset_ms in (100, 200):
+        backdating.note_unreachable(1)
+    assert backdating.series_earliest(NOW + stamp_at(300), False) == NOW + stamp_at(100)

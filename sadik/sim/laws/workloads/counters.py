@@ -7,6 +7,8 @@ import random
 from collections import Counter
 from typing import Final
 
+from sadik.ids import stamp_ms
+from sadik.node.data.fence import SERIES_REACH
 from sadik.sim.laws.calls import Call, Words
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
@@ -31,9 +33,34 @@ class Counters(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._increments: dict[str, list[Call]] = {key: [] for key in _COUNTERS}
+        self._rival = self.client()
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._count, 0.15), self.repeat(self._count_everywhere, 0.8)]
+        return [
+            self.repeat(self._count, 0.15),
+            self.repeat(self._count_everywhere, 0.8),
+            self.repeat(self._reset, 0.2),
+        ]
+
+    async def _reset(self, client: Client) -> None:
+        """Race the first increment of a key or field against a blind write, while no takeover is likely."""
+        trial, key = self.trial, self.unique("reset:")
+        if trial.troubled.is_open:
+            return
+        prefix, *names = self.rng.choice([("", key), ("H", key, "field")])
+        write, increment = await self.race(
+            client(prefix + "SET", *names, 100),
+            self._rival(prefix + self.rng.choice(("INCRBY", "INCRBYFLOAT")), *names, 1),
+        )
+        read = await client(prefix + "GET", *names)
+        times = write.start_ms - trial.plan.skew_ms, read.end_ms
+        if (
+            all(call.done for call in (write, increment, read))
+            and increment.end_ms - times[0] < stamp_ms(SERIES_REACH)
+            and not (trial.troubled.meets(*times) or trial.is_sloppy(self.bucket, *times))
+            and (str(increment.reply), read.reply) not in (("1", "100"), ("101", "101"))
+        ):
+            self.report_disorder("no order explains", write, increment, read)
 
     async def _count_everywhere(self, client: Client) -> None:
         """Raise all counters at all nodes at once, which exposes a key that has two coordinators."""
