@@ -426,17 +426,17 @@ cdef class Parser:
         if self.ready or self.missing or self.position == self.end or self.window[self.position] != c'*':
             return ""
         text = short_number(self.window + self.position + 1, end, &count)
-        if text == NULL or count <= 0:
+        if text == NULL or not 0 < count <= self.arguments_max:
             return ""
         for i in range(count):
             text = short_number(text + 1, end, &length) if text < end and text[0] == c'$' else NULL
-            if text == NULL or span(text, end) < length + 2:
+            if text == NULL or length > self.bulk_bytes_max or span(text, end) < length + 2:
                 return ""
             if i == 0:
                 name, name_length = text, length
             text += length + 2
         row = fast_row_of(count, &name, &name_length)
-        if row < 0:
+        if row < 0 or span(self.window + self.position, text) > self.request_bytes_max:
             return ""
         self.position, self.scanned = span(self.window, text), 0
         self.settle(False)

@@ -72,6 +72,15 @@ def test_only_whole_fast_path_commands_are_dropped(twin: Any) -> None:
 
 
 @TWINS
+@pytest.mark.parametrize("lowered", [None, 0, 1, 2])
+def test_a_command_beyond_a_limit_is_not_dropped(twin: Any, lowered: int | None) -> None:
+    data = command(b"MGET", b"a", bytes(100))
+    parser = twin.Parser(*(limit - (at == lowered) for at, limit in enumerate((100, len(data), 3))))
+    parser.feed(data)
+    assert (parser.drop_fast(), parser.buffered()) == (("mget", 0) if lowered is None else ("", len(data)))
+
+
+@TWINS
 def test_conversation_is_understood_in_one_piece(twin: Any) -> None:
     assert run(twin, ROOMY, [CONVERSATION]) == SAID
 
