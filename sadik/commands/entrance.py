@@ -35,13 +35,8 @@ class Entrance:
     def passes(self, pipeline: Pipeline, job: Job) -> bool:
         """Admit a pipeline by its next command, or else queue it."""
         session = pipeline.session
-        # Forwarded commands, parts and the commands of a non-atomic EXEC belong to admitted requests.
-        if (
-            pipeline.is_admitted
-            or pipeline.is_part
-            or session.from_node
-            or (pipeline.is_ordered and session.id)
-        ):
+        # Forwarded commands and the commands of a non-atomic EXEC belong to admitted requests.
+        if pipeline.is_admitted or session.from_node or (pipeline.is_ordered and session.id):
             return True
         kind = pipeline.bucket, job.node, job.command.is_script or job.inner is not None
         queue = self._queues.get(kind)
@@ -50,14 +45,17 @@ class Entrance:
         if queue.is_open():
             _enter(queue, pipeline)
             return True
-        pipeline.deadline_ns = pipeline.deadline_ns or self._server.node.batches.deadline_ns(job.options)
-        queue.add(pipeline, pipeline.deadline_ns)
+        # The timeout starts at the admission.
+        pipeline.deadline_ns, pipeline.has_queued = 0, True
+        queue.add(pipeline)
         return False
 
     def leave(self, pipeline: Pipeline) -> None:
         """Take a pipeline out of its window, because it has ended or waits for something else."""
         queue, pipeline.queue = pipeline.queue, None
         if queue is not None:
+            if pipeline.has_queued and self.has_left(pipeline, pipeline.begun_ns):
+                queue.note_abandoned(self.work_of(pipeline))
             queue.leave(pipeline)
 
     def stop(self) -> None:
@@ -81,9 +79,12 @@ class Entrance:
         session = pipeline.session
         return session.has_ended and self._server.drop_if_timed_out(session, pipeline.begun_ns, True)
 
+    def work_of(self, pipeline: Pipeline) -> int:
+        return len(pipeline.jobs)
+
     def refuse(self, pipeline: Pipeline, reply: Failure) -> None:
         """Refuse the remaining commands. Those that set the state of an open connection run instead."""
-        pipeline.is_admitted, pipeline.deadline_ns = True, 0
+        pipeline.is_admitted = True
         for job in pipeline.jobs:
             if job.reply is NOT_RUN and (pipeline.session.is_lost or not _sets_state(job)):
                 job.finish(reply)

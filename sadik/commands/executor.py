@@ -416,17 +416,20 @@ class Executor:
         replies: list[Reply] = []
         while at < len(commands):
             pipeline = Pipeline(session, budget, _ignore, monotonic_ns(self._clock))
-            pipeline.is_ordered, pipeline.is_part = True, is_part
+            pipeline.is_ordered, pipeline.is_part, pipeline.is_admitted = True, is_part, is_part
             pipeline.may_wait = session.is_gone is not None
             while at < len(commands) and not pipeline.is_closed and self.add(pipeline, commands[at]):
                 at += 1
             replies += await self._replies_of(pipeline)
         return replies
 
-    async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]:
+    async def run_jobs(
+        self, session: Session, jobs: Sequence[Job], *, is_admitted: bool = True
+    ) -> list[Reply]:
         """The replies of parts of a command. Parts on different keys run side by side."""
         pipeline = Pipeline(session, ReplyBudget(self._server.limits.output_bytes_max, None), _ignore, 0)
         pipeline.is_part, pipeline.begun_ns = True, monotonic_ns(self._clock)
+        pipeline.is_admitted = is_admitted
         pipeline.jobs += jobs
         for job in jobs:
             if job.is_blind:

@@ -116,11 +116,11 @@ class RespInstruments:
         self.figures[name].failed += 1
         self.error(reply, is_sent=is_sent)
 
-    def rejected(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
-        """Count an error reply to a command that did not run; ``name`` is empty for an unknown one."""
+    def rejected(self, name: str, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
+        """Count error replies to a command that did not run; ``name`` is empty for an unknown one."""
         if name:
-            self.figures[name].rejected += 1
-        self.error(reply, is_sent=is_sent)
+            self.figures[name].rejected += count
+        self.error(reply, count, is_sent=is_sent)
 
     def error(self, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
         """Count an error reply that was given ``count`` times.

@@ -34,7 +34,7 @@ cdef class Pipeline:
     cdef public ReplyBudget budget
     cdef public list jobs
     cdef public Py_ssize_t at, shown, open, returns
-    cdef public bint is_admitted, has_waited
+    cdef public bint is_admitted, has_queued, has_waited
     cdef public bint may_wait, is_sent, is_part, is_ordered, is_held, is_closed, is_pending, has_watches
 
     @cython.locals(job=Job)

@@ -134,7 +134,8 @@ class Pipeline:
         refusers: The nodes that have refused writes for reasons of their own.
         returns: How often the coordinator has returned the next command without running it.
         queue: The ``RequestQueue`` whose window has the commands.
-        is_admitted: The commands have passed admission control.
+        is_admitted: The commands have passed admission control, or are parts of a request that has.
+        has_queued: The commands had to wait for their admission.
         has_waited: The next command has waited for other commands, or for the disk.
         done: Called once all commands have their replies.
         begun_ns: Monotonic time at which the commands came.
@@ -169,7 +170,7 @@ class Pipeline:
         self.refusers: tuple[NodeId, ...] = ()
         self.ended_ns = self.deadline_ns = self.at = self.shown = self.open = self.returns = 0
         self.queue: Any = None
-        self.is_admitted = self.has_waited = False
+        self.is_admitted = self.has_queued = self.has_waited = False
         self.send: Callable[[bytes], Awaitable[None]] | None = None
         self.may_wait = self.is_sent = self.is_part = self.is_ordered = False
         self.has_watches = self.is_held = self.is_closed = self.is_pending = False

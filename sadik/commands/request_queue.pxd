@@ -10,8 +10,8 @@ cdef class RequestQueue:
     cdef object _load, _clock, _node, _owner, _loop
     cdef dict _flying
     cdef int64_t _busy_count, _calm_count, _bytes_max, _count, _bytes, _shed
-    cdef int64_t _timed_out_ns, _shedding_until_ns, _decayed_ns
-    cdef double _completed, _share
+    cdef int64_t _triggered_ns, _dequeued_ns, _shedding_until_ns, _decayed_ns
+    cdef double _completed, _share, _dequeued, _abandoned, _departures
     cdef bint _is_due, _is_polling
 
     cpdef bint is_open(self) except -1
@@ -24,9 +24,10 @@ cdef class RequestQueue:
     cdef int64_t _remove(self, entry, int64_t now_ns) except -1
     @cython.locals(elapsed_ns=int64_t)
     cdef _decay(self, int64_t now_ns)
-    @cython.locals(now_ns=int64_t)
-    cpdef add(self, request, int64_t deadline_ns)
+    @cython.locals(recent_ns=double, kept=double, work=int64_t)
+    cdef int64_t _dequeue(self, request, int64_t now_ns) except -1
+    cpdef add(self, request)
     @cython.locals(now_ns=int64_t)
     cpdef take(self)
-    @cython.locals(since_ns=int64_t, expiry_ns=int64_t, is_old=bint, is_over=bint)
+    @cython.locals(since_ns=int64_t, is_old=bint)
     cpdef bint shed(self, request, int64_t now_ns) except -1

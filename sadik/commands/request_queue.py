@@ -4,9 +4,10 @@ The queue is at the client's node, because only that node sees a client leave. W
 answers are late, the window holds as many requests as have completed within the target latency (Little's
 law). So admitted requests stay fast, whatever the offered load.
 
-The queue is FIFO until a waiting client times out. FIFO would then serve only requests that are about to time
-out, so the queue begins to *shed*: the newest go first (adaptive LIFO), and those that have waited for the
-target latency are refused. A refusal costs much less than the new connection that follows a timeout.
+The queue is FIFO and refuses nothing, however long clients wait. If many of them time out, FIFO would serve
+only requests that are about to time out, so the queue begins to *shed*: the newest go first (adaptive LIFO),
+and those that have waited for the target latency are refused. A refusal costs much less than the new
+connection that follows a timeout.
 
 This module is compiled (``request_queue.pxd``).
 """
@@ -24,17 +25,21 @@ from sadik.config import NodeConfig
 from sadik.env.clock import monotonic_ns
 from sadik.errors import Overloaded
 from sadik.ids import NodeId
-from sadik.node.coordinator.waking import STALL_NS
 from sadik.node.load import LoadMonitor
 
-_CALM_NS: Final = 1_000_000_000
+_ABANDONED_SHARE: Final = 0.25
+"""Shedding begins when more than this share of the recent work was abandoned."""
+_DEPARTURES_MIN: Final = 3
+_WAITING_PER_DEPARTURE: Final = 8
+"""It also takes more departures than the minimum, plus one for this many clients that still wait."""
+_RECENT_NS: Final = 1_000_000_000
+"""The share covers about this time, or the queueing delay if that is longer."""
+_CALM_NS: Final = 500_000_000
 """Shedding ends after this time without a refusal."""
-_SHEDDING_MAX_NS: Final = 30_000_000_000
-"""It also ends this long after the last timeout, because the remaining clients may prefer to wait."""
-_QUEUED_SHARE: Final = 0.7
-"""The share of its time that a request may spend in the queue."""
+_SHEDDING_MAX_NS: Final = 3_000_000_000
+"""It also ends after this time, because refused clients cannot show whether they would have waited."""
 _OVERLOADED: Final = refusal(
-    Overloaded("the node is overloaded, and the request has waited too long; nothing was done")
+    Overloaded("the node is overloaded, and many of its clients time out; nothing was done")
 )
 _POLL_S: Final = 0.02
 _STUCK_TARGETS: Final = 5
@@ -52,6 +57,9 @@ class QueueOwner(Protocol):
     def has_left(self, request: Any, since_ns: int, /) -> bool:
         """True if the client of a request that has waited since then has given up."""
 
+    def work_of(self, request: Any, /) -> int:
+        """The size of a request, in any unit. A pipeline outweighs a single command."""
+
     def refuse(self, request: Any, reply: Failure, /) -> None: ...
 
 
@@ -63,7 +71,7 @@ class RequestQueue:
         busy_count, calm_count: The window beyond the recent completions, with and without congestion.
 
     Attributes:
-        waiting: The times of arrival and expiry of each waiting request, the oldest first.
+        waiting: The arrival time of each waiting request, the oldest first.
     """
 
     def __init__(
@@ -75,7 +83,7 @@ class RequestQueue:
         busy_count: int,
         calm_count: int,
     ) -> None:
-        self.waiting: OrderedDict[Any, tuple[int, int]] = OrderedDict()
+        self.waiting: OrderedDict[Any, int] = OrderedDict()
         self._load, self._clock, self._node = load, load.clock, node
         self._busy_count, self._calm_count = busy_count, max(busy_count, calm_count)
         self._bytes_max = config.peers.peer_queue_bytes_max // _LINK_SHARES
@@ -83,7 +91,10 @@ class RequestQueue:
         self._loop = asyncio.get_running_loop()
         # The start time, count and bytes of each entry in flight, the oldest first.
         self._flying: dict[Hashable, tuple[int, int, int]] = {}
-        self._count = self._bytes = self._shedding_until_ns = self._timed_out_ns = self._decayed_ns = 0
+        self._count = self._bytes = self._decayed_ns = 0
+        self._shedding_until_ns = self._triggered_ns = self._dequeued_ns = 0
+        # Decaying sums: the work that has left the queue, the abandoned work, and its clients.
+        self._dequeued = self._abandoned = self._departures = 0.0
         self._completed, self._shed = 0.0, 0
         # The share of ``busy_count`` in effect, because a slow node may need seconds for that many requests.
         # It drops with a late answer, and grows as in TCP's slow start.
@@ -140,10 +151,9 @@ class RequestQueue:
             self._completed /= 1 + elapsed_ns / self._load.target_ns
             self._decayed_ns = now_ns
 
-    def add(self, request: Hashable, deadline_ns: int) -> None:
+    def add(self, request: Hashable) -> None:
         """Queue a request. One that waits already keeps its place."""
-        now_ns = monotonic_ns(self._clock)
-        self.waiting.setdefault(request, (now_ns, now_ns + int(_QUEUED_SHARE * (deadline_ns - now_ns))))
+        self.waiting.setdefault(request, monotonic_ns(self._clock))
         if not self._is_polling:
             self._is_polling = True
             self._loop.call_later(_POLL_S, self._poll)
@@ -158,32 +168,52 @@ class RequestQueue:
                 break
             request = next(reversed(self.waiting) if now_ns < self._shedding_until_ns else iter(self.waiting))
             if not self.shed(request, now_ns):
-                self._load.note_queueing(now_ns - self.waiting.pop(request)[0])
+                self._load.note_queueing(now_ns - self.waiting[request])
+                self._dequeue(request, now_ns)
                 return request
         return None
 
     def shed(self, request: Hashable, now_ns: int) -> bool:
-        """Refuse a waiting request if its client has left, or its time is over. Returns whether it did."""
-        since_ns, expiry_ns = self.waiting[request]
+        """Refuse a request if its client has left, or if it is late while shedding. Returns True if so."""
+        since_ns = self.waiting[request]
         is_old = now_ns - since_ns >= self._load.target_ns and now_ns < self._shedding_until_ns
-        is_over = now_ns >= expiry_ns or self._owner.has_left(request, since_ns)
-        if not (is_over or is_old):
+        if self._owner.has_left(request, since_ns):
+            self.note_abandoned(self._dequeue(request, now_ns))
+        elif is_old:
+            self._dequeue(request, now_ns)
+            self._shedding_until_ns = min(now_ns + _CALM_NS, self._triggered_ns + _SHEDDING_MAX_NS)
+        else:
             return False
-        if is_old or now_ns - since_ns >= STALL_NS:
-            self._timed_out_ns = now_ns if is_over else self._timed_out_ns
-            self._shedding_until_ns = min(now_ns + _CALM_NS, self._timed_out_ns + _SHEDDING_MAX_NS)
-        del self.waiting[request]
         if not self._shed:
             self._loop.call_soon(self._report_shed)
         self._shed += 1
         self._owner.refuse(request, _OVERLOADED)
         return True
 
+    def _dequeue(self, request: Hashable, now_ns: int) -> int:
+        """Remove a waiting request, and return its work."""
+        recent_ns = max(_RECENT_NS, now_ns - self.waiting.pop(request))
+        kept = max(0.0, 1 - (now_ns - self._dequeued_ns) / recent_ns)
+        work = self._owner.work_of(request)
+        self._dequeued, self._dequeued_ns = kept * self._dequeued + work, now_ns
+        self._abandoned *= kept
+        self._departures *= kept
+        return work
+
+    def note_abandoned(self, work: int) -> None:
+        """Count a request that has queued, and whose client has timed out before or after its admission."""
+        self._abandoned += work
+        self._departures += 1
+        are_many = self._departures > _DEPARTURES_MIN + len(self.waiting) / _WAITING_PER_DEPARTURE
+        if are_many and self._abandoned > _ABANDONED_SHARE * self._dequeued:
+            self._triggered_ns = monotonic_ns(self._clock)
+            self._shedding_until_ns = self._triggered_ns + _CALM_NS
+
     def _report_shed(self) -> None:
         count, self._shed = self._shed, 0
         self._load.note_shed(count)
         if monotonic_ns(self._clock) < self._shedding_until_ns:
-            self._load.note("overload")
+            self._load.note_shedding(self._shedding_until_ns)
 
     def admit_soon(self) -> None:
         if not self._is_due:

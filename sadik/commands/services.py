@@ -94,7 +94,9 @@ class ExecutorInterface(Protocol):
         self, session: Session, commands: Sequence[list[bytes]], *, is_part: bool = False
     ) -> list[Reply]: ...
 
-    async def run_jobs(self, session: Session, jobs: Sequence[Job]) -> list[Reply]: ...
+    async def run_jobs(
+        self, session: Session, jobs: Sequence[Job], *, is_admitted: bool = True
+    ) -> list[Reply]: ...
 
 
 class PubSubInterface(Protocol):

@@ -156,4 +156,4 @@ class SiblingValues:
         )
 
     async def _run(self, bucket: bytes, job: Job) -> Reply:
-        return (await self._server.executor.run_jobs(Session.of_http(bucket), [job]))[0]
+        return (await self._server.executor.run_jobs(Session.of_http(bucket), [job], is_admitted=False))[0]

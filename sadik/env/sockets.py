@@ -1,16 +1,20 @@
-"""TCP options, and a short sleep that input on a link interrupts."""
+"""TCP options and timestamps, and a short sleep that input on a link interrupts."""
 
 from __future__ import annotations
 
 import select
 import selectors
 import socket
+import struct
+import sys
 from contextlib import suppress
 from typing import Final
 
 _KEEPALIVE_PROBES: Final = 3
 _KEEPALIVE_IDLE_S_MAX: Final = 32_767
 """Linux refuses a longer idle time."""
+_TCP_INFO: Final = struct.Struct("44xI4xII")
+"""In Linux's ``tcp_info``: the milliseconds since data was sent, data arrived, and an ACK arrived."""
 
 
 def _set_tcp_options(stream: socket.socket, **options: int) -> None:
@@ -41,6 +45,21 @@ def tune_for_links(stream: socket.socket, timeout_ms: int) -> None:
         return
     # Without the timeout, Linux retransmits to a dead machine for a quarter of an hour.
     _set_tcp_options(stream, TCP_NODELAY=1, TCP_USER_TIMEOUT=timeout_ms)
+
+
+def wait_before_close_ns(stream: socket.socket | None, *, is_reset: bool) -> int:
+    """The time between a client's last data and its close; 0 if unknown, or if it got a reply in between.
+
+    The kernel knows this even if the process was too busy to read the socket. A FIN counts as an ACK. A reset
+    has no timestamp, so its wait lasts until now.
+    """
+    if sys.platform == "linux" and stream is not None and stream.fileno() >= 0:
+        with suppress(OSError, struct.error):
+            info = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            sent_ms, received_ms, closed_ms = map(int, _TCP_INFO.unpack(info))
+            if sent_ms >= received_ms:
+                return max(0, received_ms - (0 if is_reset else closed_ms)) * 1_000_000
+    return 0
 
 
 class UrgentSockets:

@@ -25,6 +25,8 @@ _BUSY_LAG_NS: Final = 8_000_000
 _BUSY_NS: Final = 3_000_000_000
 _STARVED_LAG_NS: Final = 20_000_000
 _STARVED_CPU_SHARE: Final = 0.35
+_FROZEN_CPU_SHARE: Final = 0.05
+"""A stall with more CPU time was caused by the node's own work, even if it shared its core."""
 _TICKS_KEPT: Final = 32
 _RECENT_NS: Final = 60_000_000_000
 _COLD_FAULTS: Final = 500
@@ -51,6 +53,7 @@ class LoadMonitor:
         self.busy_peers: Collection[NodeId] = ()
         self.target_ns = _TARGET_NS
         self._last: tuple[int, int, int] | None = None
+        self._previous_tick_ns, self._was_frozen = 0, True
         self._lag_ns = self._busy_until_ns = self._shed_until_ns = 0
         self._starved: deque[bool] = deque(maxlen=_TICKS_KEPT)
         self._faults: deque[int] = deque(maxlen=_TICKS_KEPT)
@@ -75,6 +78,7 @@ class LoadMonitor:
     def on_tick(self, now_ns: int, link_allowance_ns: int) -> None:
         cpu_ns, faults = self._usage()
         then_ns, cpu_before_ns, faults_before = self._last or (now_ns, cpu_ns, faults)
+        self._previous_tick_ns, self._was_frozen = then_ns, self.was_frozen()
         self._last, lag_ns = (now_ns, cpu_ns, faults), max(0, now_ns - then_ns - TICK_NS)
         self._lag_seconds.observe(lag_ns / 1e9)
         self._lag_ns += (min(lag_ns, STALL_NS) - self._lag_ns) // 8
@@ -92,6 +96,18 @@ class LoadMonitor:
         if faults - self._faults[0] > _COLD_FAULTS:
             self.note("cold_disk")
 
+    def was_frozen(self) -> bool:
+        """True if the process did not run during its latest stall; False if it ran a slow command."""
+        if self._last is None or (gap_ns := self.clock.monotonic_ns() - self._last[0]) <= STALL_NS:
+            return self._was_frozen
+        return self._usage()[0] - self._last[1] < _FROZEN_CPU_SHARE * gap_ns
+
+    def read_delay_ns(self) -> int:
+        """The time for which event loop lag may have kept the input that is read now in its socket."""
+        if self._last is None:
+            return 0
+        return max(0, self.clock.monotonic_ns() - self._previous_tick_ns - 2 * TICK_NS)
+
     def note_backlog(self) -> None:
         """Admitted commands wait long for their turn."""
         self.is_busy, self._busy_until_ns = True, self.clock.monotonic_ns() + _BUSY_NS
@@ -103,7 +119,11 @@ class LoadMonitor:
 
     def note_shed(self, count: int = 1) -> None:
         self._shed.value += count
-        self._shed_until_ns = self.clock.monotonic_ns() + 2 * STALL_NS
+
+    def note_shedding(self, until_ns: int) -> None:
+        """A queue sheds until then, because many of its clients time out."""
+        self._shed_until_ns = max(self._shed_until_ns, until_ns)
+        self.note("overload")
 
     def is_shedding(self) -> bool:
         return self.is_busy and self.clock.monotonic_ns() < self._shed_until_ns

@@ -47,6 +47,7 @@ class FakeCoordinator:
         self.fault: Exception | None = None
         self.gate: asyncio.Event | None = None
         self.is_ready = True
+        self.load = SimpleNamespace(read_delay_ns=lambda: 0)
         self.waking = SimpleNamespace(
             **dict.fromkeys(("holds", "is_holding", "is_timeout"), lambda *_: False)
         )

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import threading
 import time
 from contextlib import closing
 
 import pytest
 
-from sadik.env.sockets import UrgentSockets
+from sadik.env.sockets import UrgentSockets, wait_before_close_ns
 
 
 @pytest.fixture
@@ -67,3 +68,24 @@ def test_a_socket_may_have_the_number_of_a_closed_one(urgent, pair):
     finally:
         os.close(number)
     urgent.remove(number)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these timestamps")
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_the_kernel_tells_how_long_a_client_waited_before_it_closed(is_answered):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as accepted,
+    ):
+        client.sendall(b"request")
+        accepted.recv(99)
+        time.sleep(0.1)
+        if is_answered:
+            accepted.sendall(b"reply")
+        client.shutdown(socket.SHUT_WR)
+        accepted.recv(99)
+        time.sleep(0.1)
+        closed_ns, reset_ns = (wait_before_close_ns(accepted, is_reset=one) for one in (False, True))
+    assert (closed_ns, reset_ns) == (0, 0) if is_answered else 5e7 < closed_ns < reset_ns - 5e7
+    assert wait_before_close_ns(accepted, is_reset=True) == 0

@@ -94,11 +94,7 @@ def test_a_burst_of_large_writes_waits_for_the_links():
         def write(command, number):
             with redis.Redis.from_url(f"redis://{cluster.nodes['n1'].resp}", socket_timeout=60) as client:
                 client.ping(), gate.wait(60)
-                try:
-                    return client.execute_command(command, f"{command}{number}", value)
-                except redis.ResponseError as error:
-                    # A slow machine may need more than the request timeout for all of them.
-                    return "has waited too long; nothing was done" in str(error) or error
+                return client.execute_command(command, f"{command}{number}", value)
 
         for command in ("SET", "RPUSH"):
             assert {*pool.map(write, [command] * 200, range(200))} == {1}

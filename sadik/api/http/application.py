@@ -145,8 +145,9 @@ class Application:
                     _check_framing(request)
                     target = resolve(request.raw_path.encode(errors="surrogateescape"))
                     route = target.route
-                    if request.method not in ("GET", "HEAD"):
-                        await connection.admit_write(is_cancellable=route in _KEY_ROUTES)
+                    is_write = request.method not in ("GET", "HEAD")
+                    is_cancellable = route in _KEY_ROUTES and (is_write or route is not Route.KEYS)
+                    await connection.admit(is_write=is_write, is_cancellable=is_cancellable)
                     user = await self._authorize(request, target)
                     self._check_request(request, target)
                     self._take(request, target, user)

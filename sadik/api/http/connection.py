@@ -24,7 +24,9 @@ from sadik.api.http.instruments import HttpInstruments
 from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
 from sadik.api.http.problems import ProblemError, answer_of, busy, render
+from sadik.env.sockets import wait_before_close_ns
 from sadik.node.coordinator.waking import Waking
+from sadik.node.load import LoadMonitor
 
 _READ_BYTES: Final = 64 << 10
 """Buffered bytes of a body at which aiohttp stops reading from the socket (it allows twice that)."""
@@ -47,6 +49,7 @@ class ConnectionSet:
     probes: Probes
     instruments: HttpInstruments
     waking: Waking
+    load: LoadMonitor
     open: dict[HttpConnection, None] = field(default_factory=dict)
     lingering: int = 0
 
@@ -98,7 +101,8 @@ class HttpConnection(web.RequestHandler):
         self.active = False
         self.head_since_s = 0.0
         self._received_s = 0.0
-        self._write: asyncio.Task[object] | None = None
+        self._cancellable: asyncio.Task[object] | None = None
+        self._has_closed = self._has_given_up = False
         self._body: StreamReader = EMPTY_PAYLOAD
         """The last request's body: until it is complete, incoming bytes belong to no head."""
 
@@ -132,31 +136,45 @@ class HttpConnection(web.RequestHandler):
 
     def eof_received(self) -> None:
         """Handle the end of the client's input. asyncio then closes the connection."""
+        self._note_close(is_reset=False)
+
+    def _note_close(self, *, is_reset: bool) -> None:
+        """Cancel the request of a client that has timed out. One that closes right after sending has not."""
+        if self._has_closed or self._socket is None:
+            return
+        waking, load, self._has_closed = self._connections.waking, self._connections.load, True
+        waited_ns = max(
+            int((self._now_s() - self._received_s) * 1e9) - load.read_delay_ns(),
+            wait_before_close_ns(self._socket.get_extra_info("socket"), is_reset=is_reset),
+        )
+        self._has_given_up = waking.is_timeout(waited_ns, True) or (waking.is_holding() and load.was_frozen())
+        if self._has_given_up and self._cancellable is not None:
+            self._cancellable.cancel()
 
     def connection_lost(self, exc: BaseException | None) -> None:
+        self._note_close(is_reset=True)
         self._socket = None
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None
             self._connections.lingering -= 1
         del self._connections.open[self]
+        if self._current_request is not None and self._current_request.content.is_eof():
+            # aiohttp would fail the reading of a body that has arrived completely.
+            self._current_request = None
         super().connection_lost(exc)
-        waking, waited_ns = self._connections.waking, int((self._now_s() - self._received_s) * 1e9)
-        if self._write is not None and (waking.is_holding() or waking.is_timeout(waited_ns)):
-            self._write.cancel()
 
-    async def admit_write(self, *, is_cancellable: bool) -> None:
-        """Hold a write while the node resumes from a pause. Raises ``ProblemError`` if its client has left.
+    async def admit(self, *, is_write: bool, is_cancellable: bool) -> None:
+        """Hold a write while the node resumes from a pause. Raises ``ProblemError`` if its client gave up.
 
         Args:
-            is_cancellable: Cancel the request if its client times out later, and may retry at another node.
+            is_cancellable: Cancel the request if its client times out later.
         """
-        resumed = asyncio.Event()
-        if self._connections.waking.holds(resumed.set):
+        if is_write and self._connections.waking.holds((resumed := asyncio.Event()).set):
             await resumed.wait()
-            if self._socket is None:
-                raise busy("the client left while the node was paused")
-        self._write = asyncio.current_task() if is_cancellable else None
+        if self._has_given_up:
+            raise busy("the client left while the node was paused")
+        self._cancellable = asyncio.current_task() if is_cancellable else None
 
     def on_request_start(self) -> None:
         """Note that a complete request head has reached its handler."""
@@ -165,7 +183,7 @@ class HttpConnection(web.RequestHandler):
         self._head_bytes = 0
 
     def on_request_end(self) -> None:
-        self.active, self._write = False, None
+        self.active, self._cancellable = False, None
 
     def refuse(self, problem: ProblemError) -> None:
         """Send an error outside of any request, and close the connection.

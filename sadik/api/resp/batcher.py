@@ -199,19 +199,20 @@ class Batcher:
         admitted, size = self._enqueue(buffers, arrived_ns), 0
         while size < _ADMITTED_BYTES and (buffer := self._queue.take()) is not None:
             admitted.append(buffer)
+            buffer.owner.queued_bytes = buffer.buffered()
             size += buffer.buffered()
         return admitted
 
     def _enqueue(self, buffers: list[resp.ClientBuffer], arrived_ns: int) -> list[resp.ClientBuffer]:
         """Queue the connections whose input could run, and return the others."""
-        others, deadline_ns = [], self._batches.deadline_ns()
+        others = []
         for buffer in buffers:
             if buffer in self._queue.waiting and self._queue.shed(buffer, arrived_ns):
                 continue
             if buffer.buffered() and not (buffer.waiting or buffer.owner.closing):
                 buffer.owner.note_input(arrived_ns)
                 buffer.owner.limit_backlog()
-                self._queue.add(buffer, deadline_ns)
+                self._queue.add(buffer)
             elif buffer not in self._queue.waiting:
                 others.append(buffer)
         return others
@@ -225,6 +226,9 @@ class Batcher:
         return connection.closing or (
             connection.ended and connection.server.drop_if_timed_out(connection.session, since_ns, True)
         )
+
+    def work_of(self, buffer: resp.ClientBuffer) -> int:
+        return buffer.buffered()
 
     def refuse(self, buffer: resp.ClientBuffer, reply: Failure) -> None:
         """Refuse the fast-path commands at the head of a connection's input. The rest queues again."""
@@ -247,8 +251,7 @@ class Batcher:
     def _count_refused(self, reply: Failure) -> None:
         while self._refused:
             name, count = self._refused.popitem()
-            self._instruments.figures[name].rejected += count
-            self._instruments.error(reply, count)
+            self._instruments.rejected(name, reply, count)
 
     def _run_batch(self, runs: BatchRuns, batch: columns.Batch) -> None:
         """Hand a batch to the coordinator."""
@@ -337,6 +340,9 @@ class Batcher:
             awaited = None if runs.is_far else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
         for connection in needing:
+            if connection.queued_bytes and self._waking.is_timeout(connection.waited_ns, True):
+                self._queue.note_abandoned(connection.queued_bytes)
+                connection.queued_bytes = 0
             if connection.ended and (connection.pending or connection.buffer.buffered()):
                 connection.server.drop_if_timed_out(connection.session, runs.arrived_ns)
             connection.resume()

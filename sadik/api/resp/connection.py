@@ -8,9 +8,10 @@ A client that does not read its replies gets no more of them, but its input is s
 whole pipeline before they read the first reply. The client is cut off once so much input waits, or so many
 replies, and it still reads nothing.
 
-A client may close its side and still read the replies, as ``nc`` does. But in a cluster, a client that closes
-during a pause of the node or after a long wait has *given up*. It may have retried at another node, so its
-remaining input is dropped (``node/coordinator/waking.py``).
+A client may close its side and still read the replies, as ``nc`` does, or exit without reading them. Its
+complete commands run in both cases, so a connection can outlive its transport. But in a cluster, a client
+that closes while the node is frozen or after a long wait has *given up*. It may have retried at another node,
+so its remaining input is dropped (``node/coordinator/waking.py``).
 
 After a protocol error a connection *lingers*: the server closes its own side behind the error, and drops
 further input until the next tick. Closing at once, with input unread, would make the operating system reset
@@ -28,6 +29,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from sadik.commands.admission import Oversized
 from sadik.commands.session import Session
+from sadik.env.sockets import wait_before_close_ns
 from sadik.env.tls import TlsStream
 from sadik.features.access.rights import Level
 from sadik.kernels import resp
@@ -95,6 +97,8 @@ class RespConnection(asyncio.BaseProtocol):
         ended: The client has closed its side, or sent a protocol error: the connection closes once earlier
             input has run.
         eof_ns: The time at which the client has closed its side, or 0.
+        waited_ns: The time between its last input and that close, as far as it is known.
+        queued_bytes: The input that has last waited for admission.
         input_ns, input_bytes: The time of the latest input that had to wait, and all bytes received by then.
         backlogged: Input beyond the limit waits to run, so no more is read.
         blocked: The client does not read its replies, so none of its input runs.
@@ -125,6 +129,7 @@ class RespConnection(asyncio.BaseProtocol):
         "lost",
         "over_soft_since_ns",
         "pending",
+        "queued_bytes",
         "received",
         "rests",
         "server",
@@ -133,6 +138,7 @@ class RespConnection(asyncio.BaseProtocol):
         "transport",
         "unsent",
         "uses_batch",
+        "waited_ns",
     )
 
     def __init__(self, server: ConnectionOwner) -> None:
@@ -147,7 +153,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.is_metered = False
         self.rests = False
         self.ended = self.has_given_up = False
-        self.eof_ns = self.input_ns = self.input_bytes = 0
+        self.eof_ns = self.input_ns = self.input_bytes = self.waited_ns = self.queued_bytes = 0
         self.blocked = False
         self.backlogged = False
         self.closing = False
@@ -180,20 +186,20 @@ class RespConnection(asyncio.BaseProtocol):
             return False
         # Input from before the end is still run and answered; then the server closes.
         self.ended = True
-        self.server.on_eof(self)
+        if not self.eof_ns:
+            self.server.on_eof(self)
         self.update_buffer()
         self.wake()
         return True
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.closing = True
-        self.lost = True
+        self.lost, self.blocked = True, False
         self.buffer.descriptor = -1
-        self.pending.clear()
-        self.update_buffer()
         self._note_taken()
-        self.server.budget.note(self)
-        self.server.on_close(self)
+        if self.closing or not (self.buffer.waiting or self.buffer.buffered() or self.pending):
+            self.close_after_replies()
+        else:
+            self.eof_received()
 
     def pause_writing(self) -> None:
         self._block(True)
@@ -218,7 +224,7 @@ class RespConnection(asyncio.BaseProtocol):
 
     def waiting_bytes(self) -> int:
         """The input, the commands of an open MULTI, and the replies that the client does not read."""
-        if self.lost or self.transport.is_closing():
+        if self.closing and (self.lost or self.transport.is_closing()):
             return 0
         size = self.buffer.buffered() + self.session.queue_bytes
         if self.blocked:
@@ -368,7 +374,11 @@ class RespConnection(asyncio.BaseProtocol):
         log.warning("client %s is cut off: %s", self.session.address, reason)
         self.closing = True
         self.update_buffer()
-        self.transport.abort()
+        if self.lost:
+            # The budget may be the caller, and must not change meanwhile.
+            asyncio.get_running_loop().call_soon(self._finish)
+        else:
+            self.transport.abort()
 
     def close_after_replies(self) -> None:
         """Run no more input; close once the remaining replies are sent."""
@@ -381,6 +391,14 @@ class RespConnection(asyncio.BaseProtocol):
         """Record the arrival time of new input that has not run yet."""
         if self.input_bytes != self.buffer.received and self.buffer.buffered():
             self.input_ns, self.input_bytes = now_ns, self.buffer.received
+
+    def note_eof(self, eof_ns: int) -> None:
+        """Record when the client has closed, and how long it had waited."""
+        self.eof_ns = eof_ns
+        self.note_input(eof_ns)
+        self.waited_ns = wait_before_close_ns(self.transport.get_extra_info("socket"), is_reset=self.lost)
+        if self.input_bytes == self.buffer.received and not self.backlogged:
+            self.waited_ns = max(self.waited_ns, eof_ns - self.input_ns)
 
     def give_up(self) -> None:
         """Drop the input of a client that has timed out."""
@@ -409,7 +427,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.buffer.dropped = True
         self.backlogged = False
         self.update_buffer()
-        self.transport.resume_reading()
+        self._update_reading()
         self._finish()
 
     def describe(self, now_ns: int, now_ms: int) -> Session:
@@ -425,6 +443,8 @@ class RespConnection(asyncio.BaseProtocol):
 
     def on_tick(self, now_ns: int) -> None:
         """Apply the limits on idle time, unread replies and lingering, once a second."""
+        if self.lost:
+            return
         limits, buffer = self.server.limits, self.buffer
         unsent = self.transport.get_write_buffer_size()
         is_stuck = self.blocked and self.backlogged
@@ -468,9 +488,13 @@ class RespConnection(asyncio.BaseProtocol):
         self.buffer.dropped = False
 
     def _finish(self) -> None:
-        if self.buffer.waiting or self.transport.is_closing():
+        if self.lost:
+            self.pending.clear()
+            self.server.budget.note(self)
+            self.server.on_close(self)
+        elif self.buffer.waiting or self.transport.is_closing():
             return
-        if self.lingering:
+        elif self.lingering:
             self.transport.write_eof()
         else:
             self.transport.close()
@@ -495,11 +519,14 @@ class RespConnection(asyncio.BaseProtocol):
 
     def end_backlog(self) -> None:
         """Resume reading, because all complete commands have run."""
-        self.backlogged = False
+        # A close may have waited in the socket, so the time of the last input says nothing about it.
+        self.backlogged, self.input_bytes = False, 0
         self.update_buffer()
         self._update_reading()
 
     def _update_reading(self) -> None:
+        if self.lost:
+            return
         if self.backlogged:
             self.transport.pause_reading()
         else:

@@ -199,7 +199,7 @@ class Pipelines:
     ) -> None:
         """Run parts of one connection's fast-path commands, and hand over their replies."""
         pipeline = Pipeline(session, ReplyBudget(self._reply_bytes_max, None), partial(_hand_over, done), 0)
-        pipeline.is_part, pipeline.begun_ns = True, monotonic_ns(self._clock)
+        pipeline.is_part, pipeline.is_admitted, pipeline.begun_ns = True, True, monotonic_ns(self._clock)
         for words in commands:
             self._executor.add(pipeline, words, False, False)
         self._executor.submit(pipeline)
@@ -249,7 +249,7 @@ class Pipelines:
             connection.send(data)
         await connection.until_unblocked()
         pipeline.budget.left = REPLIES_BYTES
-        if connection.lost:
+        if connection.lost and connection.closing:
             del pipeline.jobs[pipeline.at :]
         self._executor.submit(pipeline)
 

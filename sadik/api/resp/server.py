@@ -276,10 +276,11 @@ class RespServer:
             connection.close_after_replies()
 
     def on_eof(self, connection: RespConnection) -> None:
-        """Note that a client has closed its side."""
-        connection.eof_ns = self._clock.monotonic_ns()
-        connection.note_input(connection.eof_ns)
-        if self.node.waking.is_holding():
+        """Note that a client has closed its side, or has reset the connection."""
+        load, waking = self.node.load, self.node.waking
+        connection.note_eof(self._clock.monotonic_ns() - load.read_delay_ns())
+        if waking.is_holding() and (load.was_frozen() or waking.is_timeout(connection.waited_ns)):
+            load.note_shed(connection.buffer.buffered() > 0)
             connection.give_up()
 
     def drop_if_timed_out(self, session: Session, begun_ns: int, is_queued: bool = False) -> bool:
@@ -294,13 +295,18 @@ class RespServer:
     def _has_timed_out(self, connection: RespConnection, begun_ns: int, is_queued: bool) -> bool:
         """Distinguish a timeout from the half-close that directly follows a client's last input."""
         node = self.node
+        if is_queued and node.waking.is_timeout(connection.waited_ns, is_queued):
+            return True
+        was_paused = node.waking.has_paused_since(begun_ns) and node.load.was_frozen()
+        is_disturbed = was_paused or node.takeover.has_changed_since(begun_ns)
+        if is_disturbed and connection.lost and node.batches.has_others:
+            return True
         # A multiplexing client sends until it times out, so recent input proves nothing after a fault.
-        is_disturbed = node.waking.has_paused_since(begun_ns) or node.takeover.has_changed_since(begun_ns)
         since_ns = begun_ns if is_disturbed else max(begun_ns, connection.input_ns)
         return node.waking.is_timeout(connection.eof_ns - since_ns, is_queued)
 
     def on_close(self, connection: RespConnection) -> None:
-        """Forget a connection."""
+        """Forget a connection. A command that ends later may call this again."""
         self.tracking.stop(connection.session)
         self.tracking.redirects.leave(connection.session.id)
         self.pubsub.leave(connection.session)
