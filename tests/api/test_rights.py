@@ -55,7 +55,19 @@ DUMP = (
     *((b"ZRANGE", b"zset", b"0", b"-1", b"WITHSCORES"), (b"KEYS", b"*")),
     *((b"EXPIRETIME", key) for key in KEYS),
 )
-ENDS = ("quit", "reset", "auth", "hello", "multi", "exec", "discard", "sadik.use", "select", "client|kill")
+ENDS = (
+    "quit",
+    "reset",
+    "auth",
+    "hello",
+    "multi",
+    "exec",
+    "discard",
+    "sadik.use",
+    "sadik.quorum",
+    "select",
+    "client|kill",
+)
 """They change who or where their connection is; other tests are about them."""
 SILENT = ("client|reply", "monitor", *(row.name for row in COMMANDS.values() if row.confirms))
 
