@@ -14,7 +14,7 @@ from sadik.sim.work import MEASURED
 from tests.api.resp_node import command
 from tests.commands.nodes import BUCKETS, serving
 from tests.node.cluster import run
-from tests.node.takeover.test_paused_node import WRITES, ask, coordinator_and_peer, send
+from tests.node.takeover.requests import WRITES, ask, coordinator_and_peer, send
 
 
 @pytest.fixture(autouse=True)

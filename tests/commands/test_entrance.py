@@ -1,6 +1,5 @@
 """Which pipelines queue, in which queue, and what becomes of them."""
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -12,9 +11,12 @@ from sadik.commands.job import Pipeline, ReplyBudget
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, OK, Failure
 from sadik.config import NodeConfig
-from tests.commands.test_request_queue import WINDOW_BYTES, new_load
-from tests.node.takeover.fakes import in_virtual_time
+from sadik.metrics.registry import Registry
+from sadik.node.load import LoadMonitor
+from tests.network import pass_ms
+from tests.node.takeover.fakes import in_virtual_time, now_ns
 
+WINDOW_BYTES = NodeConfig().peers.peer_queue_bytes_max // 8
 BUSY = Failure("BUSY")
 
 
@@ -38,7 +40,8 @@ class Gate:
     """An entrance whose clients have timed out once their sessions have ended."""
 
     def __init__(self):
-        self.load, self.submitted = new_load(), []
+        self.load = LoadMonitor(SimpleNamespace(monotonic_ns=now_ns), lambda: (0, 0), Registry())
+        self.submitted = []
         server = SimpleNamespace(node=self, drop_if_timed_out=lambda session, begun_ns, is_queued: is_queued)
         self.entrance = Entrance(server, NodeConfig(), self.submitted.append)
 
@@ -91,7 +94,7 @@ async def test_a_queued_pipeline_is_admitted_with_a_new_timeout(stops):
         gate.entrance.stop()
     gate.entrance.leave(large)
     gate.entrance.leave(large)
-    await asyncio.sleep(0.001)
+    await pass_ms(1)
     assert gate.submitted == [queued] * (not stops)
     assert (queued.is_admitted, queued.deadline_ns, large.queue) == (not stops, 0, None)
 
@@ -127,11 +130,11 @@ async def test_timeouts_after_the_admission_start_shedding_if_the_requests_have_
         gate.fill()
     for pipeline in pipelines:
         gate.passes(pipeline)
-    await asyncio.sleep(0.6)
+    await pass_ms(600)
     for pipeline in pipelines:
         pipeline.session.has_ended = time_out
         gate.entrance.leave(pipeline)
     gate.fill()
     gate.passes(late := pipeline_of())
-    await asyncio.sleep(0.2)
+    await pass_ms(200)
     assert isinstance(late.jobs[0].reply, Failure) == (have_queued and time_out)

@@ -12,6 +12,7 @@ from sadik.env.awaiting import woken
 from sadik.metrics.registry import Registry
 from sadik.node.load import LoadMonitor
 from sadik.sim.loop import run
+from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, in_virtual_time
 
 WINDOW_BYTES = NodeConfig().peers.peer_queue_bytes_max // 8
@@ -171,7 +172,7 @@ async def test_shedding_takes_many_departures_and_a_quarter_of_the_work(served_w
     owner = Owner(1 + left + waiting)
     owner.work, owner.left, owner.load.is_busy = {0: served_work}, range(1, 1 + left), True
     owner.take()
-    await asyncio.sleep(0.001)
+    await pass_ms(1)
     assert (owner.refused, owner.load._shed.value) == (list(owner.left), left)
     assert owner.is_shedding() == owner.load.is_shedding() == bool(owner.load.bottlenecks()) == sheds
 
@@ -262,8 +263,8 @@ async def test_the_owner_is_called_once_for_completions_and_regularly_while_requ
     for _ in range(2):
         owner.calls = 0
         owner.add(1, 2), owner.queue.leave("a"), owner.queue.leave("b")
-        await asyncio.sleep(0.05)
+        await pass_ms(50)
         assert owner.calls == 3
         owner.queue.admit_soon(), owner.take()
-        await asyncio.sleep(0.05)
+        await pass_ms(50)
         assert owner.calls == 3

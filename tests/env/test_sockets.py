@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import sys
 import threading
@@ -78,14 +79,15 @@ def test_the_kernel_tells_how_long_a_client_waited_before_it_closed(is_answered)
         socket.create_connection(listener.getsockname()) as client,
         listener.accept()[0] as accepted,
     ):
+        # The kernel's clock is real, so time passes in waits on the idle listener.
         client.sendall(b"request")
         accepted.recv(99)
-        time.sleep(0.1)
+        assert not select.select([listener], [], [], 0.1)[0]
         if is_answered:
             accepted.sendall(b"reply")
         client.shutdown(socket.SHUT_WR)
         accepted.recv(99)
-        time.sleep(0.1)
+        assert not select.select([listener], [], [], 0.1)[0]
         closed_ns, reset_ns = (wait_before_close_ns(accepted, is_reset=one) for one in (False, True))
     assert (closed_ns, reset_ns) == (0, 0) if is_answered else 5e7 < closed_ns < reset_ns - 5e7
     assert wait_before_close_ns(accepted, is_reset=True) == 0
