@@ -3,6 +3,9 @@
 Unlike the event loop's own TLS, this layer can close one direction alone, and can send an error to a client
 that speaks no TLS. A message costs one call in each direction.
 
+OpenSSL's memory buffers never shrink, so data passes through them one record at a time. Otherwise an idle
+connection would keep the memory of its largest message.
+
 The upper protocol is connected before the handshake, and its writes wait until that is done. So its limits on
 connections and on their time also hold during the handshake.
 """
@@ -12,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import math
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final, cast
 
@@ -48,6 +51,11 @@ def reason_of(error: ssl.SSLError) -> str:
     words = name.lower().replace("_", " ") or str(error)
     _, is_alert, alert = words.partition(" alert ")
     return f"it ends the TLS handshake: {alert}" if is_alert else words
+
+
+def _slices(data: bytes | bytearray | memoryview) -> list[memoryview]:
+    view = memoryview(data)
+    return [view[start : start + _RECORD_BYTES_MAX] for start in range(0, len(view), _RECORD_BYTES_MAX)]
 
 
 class TlsStream(asyncio.Transport, asyncio.Protocol):
@@ -115,9 +123,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
             if data[0] != _HANDSHAKE and (self._tls.server_side or data[0] != _ALERT):
                 self._give_up(_NO_TLS, self._notice)
                 return
-        self._incoming.write(data)
-        if self._early_writes is None or self._shake_hands():
-            self._read()
+        self._read((data,) if len(data) <= _RECORD_BYTES_MAX else _slices(data))
 
     def eof_received(self) -> bool:
         if self._early_writes is not None and not self._is_silent:
@@ -188,21 +194,27 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     # Input.
 
-    def _read(self) -> None:
-        """Decrypt all pending input, and pass it to the upper protocol in one call."""
+    def _read(self, slices: Iterable[bytes | memoryview]) -> None:
+        """Decrypt input, and pass it to the upper protocol in one call."""
         failure: ssl.SSLError | None = None
         is_end = False
         pieces: list[bytes] = []
-        try:
-            while self._incoming.pending and not is_end:
-                pieces.append(self._tls.read(_RECORD_BYTES_MAX))
-                is_end = not pieces[-1]
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLZeroReturnError:
-            is_end = True
-        except ssl.SSLError as error:
-            failure = error
+        for part in slices:
+            if is_end or failure is not None or self._input_ended:
+                break
+            self._incoming.write(part)
+            if self._early_writes is not None and not self._shake_hands():
+                continue
+            try:
+                while self._incoming.pending and not is_end:
+                    pieces.append(self._tls.read(_RECORD_BYTES_MAX))
+                    is_end = not pieces[-1]
+            except ssl.SSLWantReadError:
+                pass
+            except ssl.SSLZeroReturnError:
+                is_end = True
+            except ssl.SSLError as error:
+                failure = error
         if self._outgoing.pending:
             # An answer of TLS itself, such as a new key.
             self._flush()
@@ -232,12 +244,12 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         """Encrypt data after the handshake. The caller must write the result to ``socket`` at once."""
         if self._output_ended or not data:
             return b""
+        if len(data) > _RECORD_BYTES_MAX:
+            return b"".join(map(self.seal, _slices(data)))
         written = self._tls.write(data)
-        if written < len(data):
-            # OpenSSL takes one record at a time.
-            rest = memoryview(data)
-            while written < len(rest):
-                written += self._tls.write(rest[written:])
+        while written < len(data):
+            # The other side has negotiated smaller records.
+            written += self._tls.write(data[written:])
         return self._outgoing.read()
 
     def _flush(self) -> None:

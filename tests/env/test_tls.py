@@ -336,3 +336,34 @@ def test_stream_is_the_same_however_it_is_cut(
         assert len(above.lost) == 1
 
     asyncio.run(story())
+
+
+def test_large_messages_do_not_grow_the_buffers_of_openssl() -> None:
+    """A memory BIO never shrinks, so an idle connection keeps the most that it has held at once."""
+    sizes = []
+
+    class Watched:
+        def __init__(self, bio: ssl.MemoryBIO) -> None:
+            self._bio = bio
+
+        def __getattr__(self, name: str) -> Any:
+            sizes.append(self._bio.pending)
+            return getattr(self._bio, name)
+
+    async def story() -> None:
+        contexts, text = certificates_of_this_machine().contexts, bytes(range(251)) * 4000
+        ends = [TlsStream(Above(), contexts.dialling, host="localhost"), TlsStream(Above(), contexts.clients)]
+        for end in ends:
+            end._incoming, end._outgoing = Watched(end._incoming), Watched(end._outgoing)
+            end.connection_made(Wire())
+            # The dialling side's message arrives together with the end of its handshake.
+            end.write(text)
+        for sender, receiver in [ends, ends[::-1]] * 2:
+            sent, sender.socket.sent = sender.socket.sent, b""
+            receiver.data_received(sent)
+        assert [(end.get_protocol().heard == text, end.get_protocol().pieces) for end in ends] == [
+            (True, 1)
+        ] * 2
+
+    asyncio.run(story())
+    assert max(sizes) < 17_000

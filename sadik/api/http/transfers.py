@@ -135,6 +135,10 @@ async def send(request: web.BaseRequest, response: web.Response, limits: HttpLim
         return False
     except ConnectionError:
         return False
+    # aiohttp keeps a connection's last request and response until the next one, so release their bodies.
+    response.body = None
+    if request.content.is_eof() and request.content.exception() is None:
+        request.content.read_nowait()
     return True
 
 

@@ -122,6 +122,9 @@ class Pipelines:
                     self._fill_subscriptions(pipeline, connection, client.buffer)
                 else:
                     self._fill(pipeline, connection, client.buffer, most)
+            if client.buffer.arguments and not client.buffer.buffered():
+                # The parser keeps its last command until the next pull, however long the client is idle.
+                _next_command(connection, client.buffer)
             if (
                 len(pipeline.jobs) == 1
                 and pipeline.is_closed
