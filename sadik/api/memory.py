@@ -48,7 +48,7 @@ _FREEING_NS: Final = 50_000_000
 _FREEING_REST: Final = 20
 """The pause after freeing memory, as a multiple of its duration. It is at least ``_FREEING_NS``."""
 _COLD_NS: Final = 3_000_000_000
-"""Near the memory limit, a large collection is dropped from the cache after this idle time."""
+"""Near the memory limit, a collection is dropped from the cache after this idle time."""
 
 
 class MemoryBudget(NamedTuple):

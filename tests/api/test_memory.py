@@ -62,7 +62,7 @@ def test_processes_share_one_limit() -> None:
     run(story())
 
 
-def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> None:
+def test_collections_leave_their_cache_unless_they_are_in_use() -> None:
     async def story() -> None:
         async with serving(1, BUCKETS[0]) as nodes:
             node, client = nodes.node("n1"), nodes.caller("n1")
@@ -81,6 +81,58 @@ def test_collections_leave_their_cache_unless_they_are_large_and_in_use() -> Non
             watch.stop()
             assert (len(index), index.get(nodes.digest(b"hot"))) == (1, hot)
             assert await client("LLEN", "cold") == 300
+
+    run(story())
+
+
+@pytest.mark.parametrize("through", ["n1", "n2", "n3"])
+def test_a_short_queue_in_use_stays_loaded_on_its_replicas(through):
+    async def story():
+        async with serving(3, BUCKETS[0]) as nodes:
+            client, members = nodes.caller(through), [nodes.node(name) for name in nodes.names]
+            watches = [
+                MemoryWatch(node, MemoryBudget(1000 * MIB), None, lambda: 950 * MIB) for node in members
+            ]
+
+            async def work(seconds):
+                for _ in range(seconds):
+                    await client("RPUSH", "queue", "job")
+                    await client("LPOP", "queue")
+                    await nodes.pass_s(1)
+                entries = [node.collections.cache.get(nodes.digest(b"queue")) for node in members]
+                return {entry for entry in entries if entry is not None}
+
+            await client("RPUSH", "queue", *range(10))
+            loaded = await work(2)
+            assert len(loaded) >= 2
+            for watch in watches:
+                watch.start()
+            assert await work(10) >= loaded
+            for watch in watches:
+                watch.stop()
+
+    run(story())
+
+
+def test_many_small_collections_give_way_but_one_behind_tombstones_stays(monkeypatch):
+    monkeypatch.setattr("sadik.storage.maintenance._LARGE_RECORDS", 1000)
+
+    async def story():
+        async with serving(1, BUCKETS[0]) as nodes:
+            cache, client = nodes.node("n1").collections.cache, nodes.caller("n1")
+            cache._bytes_max = MIB
+            await client("RPUSH", "queue", *range(5010))
+            await client("LPOP", "queue", 5000)
+            queue = cache.get(nodes.digest(b"queue"))
+            for key in range(40):
+                await client("RPUSH", key, *range(100))
+                await client("LPOP", key)
+            assert len(cache) == 41
+            cache.shed(GIB, ages=False)
+            assert len(cache) < 20
+            for _ in range(2):
+                cache.shed(GIB, ages=True)
+            assert (len(cache), cache.get(nodes.digest(b"queue"))) == (1, queue)
 
     run(story())
 

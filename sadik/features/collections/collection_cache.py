@@ -46,8 +46,12 @@ _FIRST_KEYS: Final = 64
 """Elements of the first page. Most collections are small, and a page takes room for all that it may hold."""
 _PAGE_BYTES: Final = 1024 * 1024
 _SHED_MAX: Final = 4096
+_TIGHT_SHARE: Final = 1 / 16
+"""Small collections keep this share of the cache near the memory limit."""
+_SPARSE_RECORDS: Final = 16
+"""A collection with more stored records per live element is mostly tombstones."""
 _LARGE_BYTES: Final = 256 * 1024
-"""A collection of this size counts as large. A smaller one is loaded again within a millisecond."""
+"""A collection of this size counts as large. A smaller one without tombstones loads in a millisecond."""
 _LONG_BYTES: Final = 32
 """A name or value is worth a read of the disk if that saves this much memory."""
 _KEPT_BYTES: Final = 16 << 20
@@ -86,7 +90,7 @@ class CacheEntry:
     Attributes:
         size: Its part of ``CollectionCache.bytes_used``, when it was asked for last.
         order_bytes: The memory of its order at that time, if that is large.
-        is_used: A command has used the collection again, so the next eviction skips it.
+        is_used: A command, also at a peer, has used the collection again, so the next eviction skips it.
         incarnation: The incarnation of this entry. Sequence numbers (``CollectionIndex.mark``) count only
             within it.
         known: The first link of a chain that has one link for each other node; None for an empty chain.
@@ -265,20 +269,28 @@ class CollectionCache(WriteObserver):
     def shed(self, wanted_bytes: int, ages: bool) -> None:
         """Forget some collections, the oldest first, because the node is short of memory.
 
+        Large collections in use stay, and small ones up to a share of the cache. A collection that is mostly
+        tombstones always stays: it would free little, and loading it again would scan them all.
+
         Args:
-            ages: Large collections go, too, unless a command has used them since the last such call.
+            ages: Collections go unless they were used since the last such call.
         """
+        records = self._engine.statistics().large_collections
         for half in list(islice(self._entries, _SHED_MAX)):
             cached = self._entries[half]
-            size = cached.collection.bytes_used()
-            if cached.collection.bytes_whole() < _LARGE_BYTES or (ages and not cached.is_used):
+            is_large = cached.collection.bytes_whole() >= _LARGE_BYTES
+            is_surplus = not is_large and self.bytes_used > _TIGHT_SHARE * self._bytes_max
+            is_sparse = records.get(half, 0) > _SPARSE_RECORDS * len(cached.collection)
+            if (is_surplus or (ages and not cached.is_used)) and not is_sparse:
+                wanted_bytes -= cached.collection.bytes_used()
                 self._forget(half + bytes(8))
-                wanted_bytes -= size
                 if wanted_bytes <= 0:
                     return
             else:
-                self._free_spare(cached)
+                if is_large:
+                    self._free_spare(cached)
                 cached.is_used &= not ages
+                self._entries.move_to_end(half)
 
     def get(self, digest: bytes) -> CacheEntry | None:
         """Return a cached collection by its key's digest. It may have elements below the present floor."""

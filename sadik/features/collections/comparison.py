@@ -344,6 +344,7 @@ class CollectionComparer:
             if cached is None or cached.collection.record_print != record:
                 return CollectionDelta(_UNLIKE)
             is_same = cached.collection.fingerprint == fingerprint
+        cached.is_used = True
         found = cached.collection
         if found.kind != question.kind or not record:
             return CollectionDelta(_UNLIKE)

@@ -50,7 +50,9 @@ def fingerprints_of(
             store.check_losses()
             continue
         record, cached = versions.fingerprint(place, stored), cache.get(place)
-        if cached is None and stored:
+        if cached is not None:
+            cached.is_used = True
+        elif stored:
             cached = _read_if_short(cache, name, place, typed.glance(stored, floor, now_ms, False))
         if cached is None or cached.collection.key != name:
             fingerprints.append(KeyFingerprint(place, record))
