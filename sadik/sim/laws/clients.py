@@ -64,6 +64,7 @@ class Client:
 
     Attributes:
         preferred_node: The node that it tries first. If empty, each request draws one.
+        timeout_s: A fixed timeout for replies. If 0, the timeout follows from the trial's plan.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class Client:
         self._greeting = Greeting(bucket.encode(), secret, user=user)
         self._limits = Limits(connect_timeout_ms=round(500 * trial.plan.beat_s))
         self.preferred_node = ""
+        self.timeout_s = 0.0
         self._is_impatient = is_impatient
         self._connections: dict[str, Connection] = {}
 
@@ -171,6 +173,8 @@ class Client:
         return sorted(names, key=lambda name: name != self.preferred_node)[:_NODES_TRIED]
 
     def _timeout_s(self) -> float:
+        if self.timeout_s:
+            return self.timeout_s
         if not self._is_impatient:
             return self._trial.patience_s(PATIENCE_BEATS)
         plan = self._trial.plan
@@ -197,6 +201,8 @@ class Client:
         call.outcome, reason = outcome_of(reply)
         call.reply = as_text(reply) if call.done else reason
         self._trial.verdict.counts[f"requests {call.outcome}"] += 1
+        if reason.startswith("BUSY the node is overloaded"):
+            self._trial.verdict.counts["shed requests"] += 1
         if self._trial.tell is not None:
             self._trial.tell(f"{self._greeting.bucket.decode()}: {call}")
 

@@ -16,7 +16,7 @@ import msgspec
 from sadik.decoding import DECODE_ERRORS
 from sadik.sim.laws.buckets import draw_buckets
 from sadik.sim.laws.nemesis import ACTS, AIMED
-from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, Episode, TrialPlan
+from sadik.sim.laws.plan import PLACEMENTS, REPLICAS, Act, BucketPlan, Episode, TrialPlan
 from sadik.sim.laws.sites import SHAPES, across_sites
 from sadik.sim.laws.steps import STEPS
 from sadik.sim.laws.workloads import WORKLOADS
@@ -30,6 +30,7 @@ _ABSENCE_SHARE: Final = 0.1
 _NODES_WITH_ABSENCE: Final = (*[3] * 16, *[4] * 18, *[5] * 7, 6, 6, 7, 8, 10, 12)
 _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
+_OVERLOAD_SHARE: Final = 0.12
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
@@ -107,11 +108,23 @@ def draw_trial(seed: int) -> TrialPlan:
         if fault in faults and name not in workloads and rng.random() < 0.6
     ]
     plan = replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
-    plan = _with_overload(random.Random(f"overload {seed}"), plan)
-    return plan if shape is None else across_sites(of_sites, plan)
+    plan = _with_bursts(random.Random(f"overload {seed}"), plan)
+    plan = plan if shape is None else across_sites(of_sites, plan)
+    return _with_overload(random.Random(f"crowd {seed}"), plan)
 
 
 def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """End some trials with a crowd that overloads one node."""
+    if plan.nodes == 1 or rng.random() >= _OVERLOAD_SHARE:
+        return plan
+    episodes = (*plan.episodes, *episodes_of(rng, ["overload"]))
+    # Eviction or several coordinators for a key would explain the lost updates that the workload looks for.
+    properties = {"consistent": True} if rng.random() < 0.5 else {}
+    bucket = BucketPlan("crowd", ("bank run",), ("slots", "tags", "together"), properties)
+    return replace(plan, episodes=episodes, buckets=(*plan.buckets, bucket))
+
+
+def _with_bursts(rng: random.Random, plan: TrialPlan) -> TrialPlan:
     """Add bursts to some trials, and a node that lacks CPU time to some of these."""
     if rng.random() >= _BURST_SHARE:
         return plan

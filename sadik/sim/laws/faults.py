@@ -140,6 +140,16 @@ class Faults:
         for path in paths:
             self._machines.cut(*path, False)
 
+    @contextmanager
+    def _delayed(self, paths: Sequence[Path], round_trip_ms: int) -> Iterator[None]:
+        self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
+        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
+        for path in paths:
+            self._machines.delay(*path, round_trip_ms / 2)
+        yield
+        for path in paths:
+            self._machines.delay(*path, self._trial.plan.delay_ms(*path))
+
     def _around(self, name: str) -> list[Path]:
         return [path for path in permutations(self._machines.names, 2) if name in path]
 
@@ -172,12 +182,28 @@ class Faults:
         """Let a node run for 20 ms of every 100, like a container at its CPU quota."""
         if name := self._victim(rng):
             async with self._holding(name):
-                for _ in range(rng.randint(15, 35)):
-                    self._machines.pause(name, True)
-                    await asyncio.sleep(0.08)
-                    self._machines.pause(name, False)
-                    await asyncio.sleep(0.02)
+                await self._starve(name, rng.randint(15, 35))
         return bool(name)
+
+    async def overload(self, rng: random.Random) -> bool:
+        """Send crowds to one node. Simulated work takes no time, so pauses and late messages stand for it."""
+        if name := self._victim(rng):
+            async with self._holding(name):
+                # A node that is not busy yet would take the delay for distance, and admit more requests.
+                await self._starve(name, 5)
+                with self._delayed(self._around(name), rng.randint(250, 500)):
+                    self._trial.overloaded = name
+                    self._trial.stir()
+                    await self._starve(name, rng.randint(40, 60))
+                    self._trial.overloaded = ""
+        return bool(name)
+
+    async def _starve(self, name: str, periods: int) -> None:
+        for _ in range(periods):
+            self._machines.pause(name, True)
+            await asyncio.sleep(0.08)
+            self._machines.pause(name, False)
+            await asyncio.sleep(0.02)
 
     async def power_cut(self, rng: random.Random, target: str = "") -> bool:
         """Cut the power of a node."""
@@ -303,14 +329,9 @@ class Faults:
         names = rng.sample(list(self._trial.ports), 2)
         paths = [*zip(names, names[::-1], strict=True)] if rng.random() < 0.6 else self._around(names[0])
         round_trip_ms = rng.choice(_ROUND_TRIPS_MS)
-        self._trial.note(f"a round trip takes {round_trip_ms} ms on {paths}")
-        self._trial.slowest_ms = max(self._trial.slowest_ms, round_trip_ms)
-        with self._outages.during(paths) if round_trip_ms >= _BREAKING_MS else nullcontext():
-            for path in paths:
-                self._machines.delay(*path, round_trip_ms / 2)
+        outage = self._outages.during(paths) if round_trip_ms >= _BREAKING_MS else nullcontext()
+        with outage, self._delayed(paths, round_trip_ms):
             await self._trial.wait(rng.uniform(2, 6))
-            for path in paths:
-                self._machines.delay(*path, self._trial.plan.delay_ms(*path))
         return True
 
     async def clock(self, rng: random.Random) -> bool:

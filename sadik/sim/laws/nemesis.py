@@ -49,6 +49,7 @@ ACTS: Final = {
     "thin_link": 0,
     "move_home": 0,
     "cpu_quota": 0,
+    "overload": 0,
 }
 """The weight of each kind of act. ``Nemesis`` has a method for each. Those without weight are drawn apart."""
 AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}

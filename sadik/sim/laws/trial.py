@@ -82,6 +82,7 @@ class Trial:
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
         paused: By node, the periods in which it is frozen and reads no input.
         flushes: By bucket, the FLUSHDB commands that were not refused.
+        overloaded: The node that crowds of clients should use now, or an empty name.
         stirs: The number of calls of ``stir``.
         ever_plain: The buckets that have been plain at any time.
         slowest_ms: The longest round trip that any link has had.
@@ -106,6 +107,7 @@ class Trial:
         self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
+        self.overloaded = ""
         self.stirs = 0
         self._stirred = asyncio.Event()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}

@@ -91,3 +91,15 @@ def test_a_backup_of_sites_and_processes_is_copied_back_deterministically():
     assert (verdict.counts["acts copy_back"], verdict.violations) == (1, [])
     assert any("n3~3.2 logs" in line for line in story)
     assert verdict.hash == simulated.simulate(plan).hash
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("properties", [{}, {"consistent": True}])
+def test_a_crowd_makes_an_overloaded_node_shed_and_loses_no_update(properties):
+    bucket = BucketPlan("app", ("bank run",), properties=properties)
+    for seed in range(1, 9):
+        verdict = simulated.simulate(TrialPlan(seed, 3, (bucket,), (Episode((Act("overload", 0, seed),)),)))
+        assert verdict.violations == []
+        if verdict.counts["shed requests"]:
+            return
+    pytest.fail("no trial has shed a request")

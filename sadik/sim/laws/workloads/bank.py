@@ -6,6 +6,7 @@ transfers it has followed. So the journal shows if two updates have missed each 
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import defaultdict
 from typing import Final
@@ -16,9 +17,8 @@ from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
 from sadik.sim.laws.workloads.workload import Thread, Workload
 
-_ACCOUNTS: Final = tuple(f"{{bank}}:{name}" for name in "abc")
-_JOURNAL: Final = "{bank}:journal"
 _OPENING: Final = 100
+_CROWD: Final = 40
 _TRANSFER: Final = """
 local from, after = string.match(redis.call('get', KEYS[1]), '(%S+) (%S+)')
 local to, before = string.match(redis.call('get', KEYS[2]), '(%S+) (%S+)')
@@ -35,12 +35,14 @@ class Bank(Workload):
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
-        self._journal = self.ledger(_JOURNAL)
+        tag = self.name.replace(" ", "-")
+        self._accounts = [f"{{{tag}}}:{name}" for name in "abc"]
+        self._journal = self.ledger(f"{{{tag}}}:journal")
         self._transfers: dict[str, Call] = {}
         self._is_open = False
 
     async def prepare(self) -> None:
-        words = [word for account in _ACCOUNTS for word in (account, f"{_OPENING} opening")]
+        words = [word for account in self._accounts for word in (account, f"{_OPENING} opening")]
         self._is_open = (await self.auditor("MSET", *words)).done
 
     def threads(self) -> list[Thread]:
@@ -49,7 +51,9 @@ class Bank(Workload):
 
     async def _by_script(self, client: Client) -> None:
         name = self.unique("transfer")
-        call = await client("EVAL", _TRANSFER, 3, *self.rng.sample(_ACCOUNTS, 2), _JOURNAL, name)
+        call = await client(
+            "EVAL", _TRANSFER, 3, *self.rng.sample(self._accounts, 2), self._journal.key, name
+        )
         self._note(call, name)
 
     def _note(self, transfer: Call, name: str) -> None:
@@ -57,18 +61,20 @@ class Bank(Workload):
         self._journal.added(transfer, name)
 
     async def _by_watch(self, client: Client) -> None:
-        name, (payer, payee) = self.unique("transfer"), self.rng.sample(_ACCOUNTS, 2)
-        watch, read = await client.pipeline([("WATCH", payer, payee), ("MGET", payer, payee)])
-        if not (watch.done and read.done and self._has_accounts(read)):
-            await client("UNWATCH", node=watch.node)
+        name, (payer, payee) = self.unique("transfer"), self.rng.sample(self._accounts, 2)
+        watches = self.rng.choice(([[payer, payee]], [[payer], [payee]]))
+        # Client libraries ignore the reply to WATCH, because Redis does not refuse it.
+        *_, read = await client.pipeline([*(("WATCH", *keys) for keys in watches), ("MGET", payer, payee)])
+        if not (read.done and self._has_accounts(read)):
+            await client("UNWATCH", node=read.node)
             return
         (paying, after), (paid, before) = (value.split() for value in read.reply)
         commands = [
             ("SET", payer, f"{int(paying) - 1} {name}"),
             ("SET", payee, f"{int(paid) + 1} {name}"),
-            ("HSET", _JOURNAL, name, f"{payer} {after} {payee} {before}"),
+            ("HSET", self._journal.key, name, f"{payer} {after} {payee} {before}"),
         ]
-        call = await client.multi(commands, watch.node, is_watching=True)
+        call = await client.multi(commands, read.node, is_watching=True)
         if call.done and call.reply is None:
             call.outcome = "refused"
         self._note(call, name)
@@ -79,11 +85,14 @@ class Bank(Workload):
         return None not in read.reply
 
     async def finish(self) -> None:
-        journal, accounts = await self.audit("HGETALL", _JOURNAL), await self.audit("MGET", *_ACCOUNTS)
+        journal, accounts = (
+            await self.audit("HGETALL", self._journal.key),
+            await self.audit("MGET", *self._accounts),
+        )
         if not (self._is_open and journal.done and accounts.done and self._has_accounts(accounts)):
             return
         self._journal.read(journal, journal.reply)
-        balances = dict.fromkeys(_ACCOUNTS, _OPENING)
+        balances = dict.fromkeys(self._accounts, _OPENING)
         followers: defaultdict[tuple[str, str], list[Call]] = defaultdict(list)
         previous: dict[tuple[str, str], str] = {}
         for name, entry in journal.reply.items():
@@ -93,7 +102,7 @@ class Bank(Workload):
             for state in ((payer, after), (payee, before)):
                 followers[state].append(self._transfers[name])
                 previous[state[0], name] = state[1]
-        for account, value in zip(_ACCOUNTS, accounts.reply, strict=True):
+        for account, value in zip(self._accounts, accounts.reply, strict=True):
             name = value.split()[1]
             while (account, name) in previous:
                 name = previous.pop((account, name))
@@ -107,3 +116,27 @@ class Bank(Workload):
             self.report_disorder(f"several transfers have followed {state}", *calls)
         if not forks and list(balances.values()) != [int(value.split()[0]) for value in accounts.reply]:
             self.report(Law.KEPT, f"the journal gives {balances}, but {accounts}")
+
+
+class BankRun(Bank):
+    """A crowd makes transfers at an overloaded node. Most of it times out and returns, so the node sheds."""
+
+    name = "bank run"
+    weight = 0
+
+    def threads(self) -> list[Thread]:
+        return [self.repeat(self._rush, 0.5)] if self._is_open else []
+
+    async def _rush(self, client: Client) -> None:
+        if self.trial.overloaded:
+            await asyncio.gather(*(self._customer() for _ in range(_CROWD)))
+        await self._by_watch(client)
+
+    async def _customer(self) -> None:
+        client = self.client()
+        client.timeout_s = self.rng.uniform(0.4, 0.9) if self.rng.random() < 0.75 else 0
+        while node := self.trial.overloaded:
+            client.preferred_node = node
+            await self.rng.choice((self._by_script, self._by_watch, self._by_watch))(client)
+            await asyncio.sleep(self.rng.uniform(0, 0.1))
+        client.close()

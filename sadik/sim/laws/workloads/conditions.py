@@ -136,7 +136,7 @@ class Settings(Workload):
             ]
             return await program(*commands[way])
         watch, read = await program.pipeline([("WATCH", key), ("GET", key)])
-        if watch.done and read.done and read.reply == "old":
+        if read.done and read.reply == "old":
             return await program.multi([("SET", key, "stale")], watch.node, is_watching=True)
         return await program("UNWATCH", node=watch.node)
 
