@@ -34,9 +34,9 @@ _WAITING_PER_DEPARTURE: Final = 8
 """It also takes more departures than the minimum, plus one for this many clients that still wait."""
 _RECENT_NS: Final = 1_000_000_000
 """The share covers about this time, or the queueing delay if that is longer."""
-_CALM_NS: Final = 500_000_000
+_CALM_NS: Final = 1_000_000_000
 """Shedding ends after this time without a refusal."""
-_SHEDDING_MAX_NS: Final = 3_000_000_000
+_SHEDDING_MAX_NS: Final = 5_000_000_000
 """It also ends after this time, because refused clients cannot show whether they would have waited."""
 _OVERLOADED: Final = refusal(
     Overloaded("the node is overloaded, and many of its clients time out; nothing was done")
@@ -93,7 +93,7 @@ class RequestQueue:
         self._flying: dict[Hashable, tuple[int, int, int]] = {}
         self._count = self._bytes = self._decayed_ns = 0
         self._shedding_until_ns = self._triggered_ns = self._dequeued_ns = 0
-        # Decaying sums: the work that has left the queue, the abandoned work, and its clients.
+        # Decaying sums: the work that was admitted or abandoned, the abandoned work, and its clients.
         self._dequeued = self._abandoned = self._departures = 0.0
         self._completed, self._shed = 0.0, 0
         # The share of ``busy_count`` in effect, because a slow node may need seconds for that many requests.
@@ -180,7 +180,7 @@ class RequestQueue:
         if self._owner.has_left(request, since_ns):
             self.note_abandoned(self._dequeue(request, now_ns))
         elif is_old:
-            self._dequeue(request, now_ns)
+            del self.waiting[request]
             self._shedding_until_ns = min(now_ns + _CALM_NS, self._triggered_ns + _SHEDDING_MAX_NS)
         else:
             return False

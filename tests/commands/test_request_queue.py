@@ -75,7 +75,7 @@ def test_goodput_stays_at_the_capacity_and_the_queue_recovers(factor, patience_s
         server = Server(patience_s)
         await server.offer(factor, 9)
         await server.offer(factor, 20)
-        assert len(server.in_time) > 0.85 * 2000
+        assert len(server.in_time) > 0.9 * 2000
         assert "overload" in server.load.bottlenecks()
         await server.offer(0, 4)
         assert server.queue.is_open()
@@ -196,7 +196,7 @@ async def test_old_work_does_not_count(was_abandoned):
     assert owner.is_shedding() != was_abandoned
 
 
-@pytest.mark.parametrize(("refusals", "lasts_ms"), [(0, 500), (3, 500), (29, 100)])
+@pytest.mark.parametrize(("refusals", "lasts_ms"), [(0, 1000), (3, 1000), (49, 100)])
 @in_virtual_time
 async def test_shedding_ends_without_refusals_or_without_departures(refusals, lasts_ms):
     owner = Owner(4)
