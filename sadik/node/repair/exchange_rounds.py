@@ -14,7 +14,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
-from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -281,7 +280,7 @@ class Exchanges(BackgroundWorker):
         view = self._view
         self.rounds_begun += 1
         has_all = partition is None and view is not None
-        down = () if view is None else {*view.nodes}.difference(compress(view.nodes, view.up))
+        down = () if view is None else view.down
         try:
             for node in _nearest_first(view) if view is not None and view.me >= 0 else ():
                 if node == self._me or not (everybody or node > self._me):

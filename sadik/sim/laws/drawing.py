@@ -148,7 +148,7 @@ def _with_absence(rng: random.Random, plan: TrialPlan, *, keeps_size: bool) -> T
 
 
 def has_absence(seed: int) -> bool:
-    """Whether some nodes are absent throughout the trial of a seed."""
+    """Return True if some nodes are absent throughout the trial of a seed."""
     return random.Random(f"absence {seed}").random() < _ABSENCE_SHARE
 
 

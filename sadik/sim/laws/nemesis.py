@@ -102,6 +102,7 @@ class Nemesis(Faults):
         self._leaving: set[str] = set()
         self._backup: tuple[Backup, float] | None = None
         self._removed_buckets: list[str] = []
+        self._has_late_write = False
 
     async def run(self, episodes: Sequence[Episode]) -> None:
         """Carry out the episodes, one after another."""
@@ -142,6 +143,15 @@ class Nemesis(Faults):
                 trial.stir()
                 yield
                 await self._wait_for_proofs(rng.choice((0, 0, 0, 3)), rng)
+                if is_cut and len(names) == 1 and names[0] in trial.ports.keys() - self._leaving:
+                    await self._convert_without(names[0], rng)
+
+    async def _convert_without(self, absent: str, rng: random.Random) -> None:
+        """Write to a new bucket at a node that is cut off, and convert the bucket at another node."""
+        ask, kind = self.operator.ask, rng.choice(("slots", "together"))
+        await self._trial.wait(4)
+        if (driver := self._victim(rng)) and (await ask("PUT", "/v1/kv/late/key?w=1", b"value", absent)).ok:
+            self._has_late_write = (await ask("PUT", "/v1/buckets/late", {kind: True}, driver)).ok
 
     async def _wait_for_proofs(self, count: int, rng: random.Random) -> None:
         for _ in range(count if self._trial.plan.awaits_proofs else 0):
@@ -168,6 +178,8 @@ class Nemesis(Faults):
             trial.report(Law.NO_TRAP, f"the cluster does not recover: {obstacle}")
             return False
         trial.note("the cluster has recovered")
+        if self._has_late_write and (await self.operator.ask("GET", "/v1/kv/late/key")).status == 404:
+            trial.report(Law.KEPT, "a conversion has lost the write that only the absent node had")
         self._loser, self._harms = "", []
         for bucket in self._removed_buckets:
             if (await self.operator.ask("GET", f"/v1/kv/{bucket}/key")).ok:

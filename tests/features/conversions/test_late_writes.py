@@ -8,6 +8,8 @@ import pytest
 
 from sadik.api.overview.buckets import conversion_findings
 from sadik.node.buckets.properties import BucketProperties
+from sadik.sim.laws.plan import BucketPlan, TrialPlan
+from sadik.sim.laws.simulated import simulate
 from tests.node.cluster import BUCKET, cluster, run
 
 KEYS = [b"key%d" % number for number in range(12)]
@@ -147,3 +149,13 @@ def test_late_writes_are_kept_beside_a_strongly_consistent_bucket(is_converted_b
             assert not [*conversion_findings(node, {})]
 
     run(story())
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_the_campaign_notices_a_lost_late_write(is_planted, monkeypatch):
+    if is_planted:
+        monkeypatch.setattr("sadik.api.full_node.save_late_writes", lambda *arguments: None)
+    # With this seed, the absent node is cut off instead of killed.
+    plan = TrialPlan(0, 4, (BucketPlan("app", ("counters",), ("slots",)),), (), False, link_ms=100, absent=1)
+    assert ["conversion has lost" in str(found) for found in simulate(plan).violations] == [True] * is_planted

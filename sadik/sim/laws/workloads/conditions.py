@@ -152,7 +152,7 @@ class Settings(Workload):
             self._records[key] = calls
 
     async def _is_late_sibling(self, key: str, write: Call, rival: Call) -> bool:
-        """Whether a write is still stored, and a sloppy quorum may have hidden it from a later update."""
+        """Return True for a stored write that a sloppy quorum may have hidden from a later update."""
         plan = self.trial.plan
         is_late = rival.end_ms - write.start_ms > _BACKDATED_BEATS * 1000 * plan.beat_s - plan.skew_ms
         if not (is_late and self.trial.is_sloppy(self.bucket, write.start_ms, write.end_ms)):
