@@ -311,7 +311,7 @@ class Cluster:
         await self.wait_until(self.is_settled, "all have the layout")
 
     async def _add_nodes(self, first: Any, names: Sequence[str]) -> None:
-        if self._node_class is EmbeddedNode:
+        if isinstance(first, EmbeddedNode):
             await first.add_nodes(*names)
             return
         for name in names:

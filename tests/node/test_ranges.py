@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from sadik.node.ranges import digest_range, range_of
+import pytest
+
+from sadik.errors import ProtocolError
+from sadik.node.ranges import digest_range, partition_ranges, range_of
 
 
 def test_ranges_of_digests_meet_without_gap() -> None:
@@ -25,3 +28,15 @@ def test_ranges_cover_all_digests_without_a_gap() -> None:
     ranges = [digest_range(first, 8) for first in range(256)]
     assert (ranges[0][0], ranges[-1][1]) == (b"", b"\xff" * 16)
     assert [last for _, last in ranges[:-1]] == [after for after, _ in ranges[1:]]
+
+
+@pytest.mark.parametrize("half", [0, 1, 255, 256, 1 << 56, (1 << 64) - 1])
+def test_the_range_of_elements_borrows_across_bytes(half: int) -> None:
+    assert range_of(half.to_bytes(8) + b"12345678") == digest_range(half, 64)
+
+
+def test_adjacent_partitions_are_one_range() -> None:
+    assert list(partition_ranges([1, 2, 7], 3)) == [digest_range(1, 3, 3), digest_range(7, 3)]
+    for partitions in ([8], [2, 1], [1, 1]):
+        with pytest.raises(ProtocolError):
+            list(partition_ranges(partitions, 3))

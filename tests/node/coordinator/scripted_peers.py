@@ -3,26 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate, chain
 from typing import Any
 
-from sadik.causality.clock import HybridClock
 from sadik.comms.messages import REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.config import NodeConfig
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets
+from sadik.kernels import digest, packets, replica, versions
 from sadik.members.health import MemberHealth
+from sadik.members.layout import Layout
 from sadik.members.view import View
 from sadik.metrics.registry import Registry
-from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.buckets.registry import BucketProperties
 from sadik.node.coordinator.batches import Batches
-from sadik.node.coordinator.fallback import FallbackCoordinator
-from sadik.node.data.store import Store
+from sadik.node.coordinator.fallback import FallbackCoordinator, read_batch_of
+from sadik.node.data.items import Item
 from sadik.node.health import NodeHealth
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums import selection
+from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints import HintStore
 from sadik.sim.outside import EPOCH_MS
 from sadik.storage.memory_engine import MemoryEngine
@@ -30,11 +33,14 @@ from sadik.storage.service import SyncService
 from tests.api.resp_node import HandWorker, SeededEntropy
 from tests.clocks import HandClock
 from tests.members.layouts import layout_of, nodes_of
+from tests.node.cluster import Request
+from tests.node.store import store_of
 
 Sent = tuple[NodeId, int, int, bytes]
 """(node, kind, request, payload)."""
 LAYOUT = layout_of(nodes_of(5), 16)
 ME = LAYOUT.names[0]
+THREE_SITES = layout_of(nodes_of(6, zones=3), 16)
 
 
 class Others(Peers):
@@ -78,35 +84,81 @@ def _answers(packet: bytes) -> bytes:
     return packets.encode_answers(batch, 0, batch.count)
 
 
+class Scripted:
+    """A coordinator with an empty disk and manual time. ``properties`` are those of its bucket."""
+
+    def __init__(
+        self,
+        layout: Layout = LAYOUT,
+        down: Sequence[str] = (),
+        peers: Any = None,
+        policy: Any = None,
+        read_repair: Any = None,
+        engine: Any = None,
+        **properties: Any,
+    ) -> None:
+        clock, kept, worker = HandClock(EPOCH_MS), MemoryEngine(), HandWorker()
+        self.peers = peers or Others()
+        self.store = store = store_of(clock, horizon=0, engine=engine)
+        if properties:
+            store.buckets.set_properties(b"0", BucketProperties(**properties))
+        self.hints = HintStore(kept, clock, bytes_max=16 << 20, age_ms=1 << 30)
+        self.instruments = CoordinatorInstruments(Registry(process=False))
+        hint_sync = SyncService(kept, worker, clock, "never", 1000)
+        self.batches = Batches(
+            node=ME,
+            config=NodeConfig(),
+            store=store,
+            sync=SyncService(store.engine, worker, clock, "never", 1000),
+            peers=self.peers,
+            view=View(1, layout, ME, {*layout.names} - {*down}),
+            hints=self.hints,
+            fallback=FallbackCoordinator(store, self.hints, hint_sync, SeededEntropy(2)),
+            instruments=self.instruments,
+            health=NodeHealth(ME, store, 500, MemberHealth(clock)),
+            on_behind=lambda node: None,
+            read_repair=read_repair,
+            replica_selection=policy,
+        )
+
+    def submit(self, *runs: Sequence[tuple[int, int]], **options: Any) -> Request:
+        """Submit the (kind, key) pairs of some clients as one batch."""
+        batch, stops = batch_of([*chain(*runs)]), [*accumulate(map(len, runs))]
+        request = Request(batch.count)
+        self.batches.submit(
+            batch, stops, partial(request.take, stops), RequestOptions(**options) if options else None
+        )
+        return request
+
+    def answer_all(self) -> None:
+        while self.peers.sent:
+            self.peers.answer(0)
+
+    def tick(self, after_ms: int) -> None:
+        self.store.clock.pass_ms(after_ms)
+        self.batches.on_tick(self.batches.now_ns())
+
+
 def coordinator(others: Any, policy: Any = None) -> Batches:
     """One of five nodes, with an empty disk."""
-    config, clock, engine, kept = NodeConfig(), HandClock(EPOCH_MS), MemoryEngine(), MemoryEngine()
-    entropy, worker = SeededEntropy(1), HandWorker()
-    store = Store(
-        engine,
-        BucketRegistry(engine),
-        clock=clock,
-        hybrid=HybridClock(clock, node=ME),
-        entropy=entropy,
-        read_bytes_max=1 << 20,
-        horizon=0,
-        clock_offset_max_ms=500,
-    )
-    hints = HintStore(kept, clock, bytes_max=1 << 20, age_ms=1 << 30)
-    hint_sync = SyncService(kept, worker, clock, "never", 1000)
-    return Batches(
-        node=ME,
-        config=config,
-        store=store,
-        sync=SyncService(engine, worker, clock, "never", 1000),
-        peers=others,
-        view=View(1, LAYOUT, ME, LAYOUT.names),
-        hints=hints,
-        fallback=FallbackCoordinator(store, hints, hint_sync, entropy),
-        instruments=CoordinatorInstruments(Registry(process=False)),
-        health=NodeHealth(ME, store, 500, MemberHealth(clock)),
-        on_behind=lambda node: None,
-        replica_selection=policy,
+    return Scripted(peers=others, policy=policy).batches
+
+
+def item_of(key: int, stored: bytes) -> Item:
+    return digest.digest(name_of(key)), name_of(key), stored
+
+
+def version(payload: bytes, age_ms: int = 10, flags: int = 0, expires_at_ms: int = -1) -> bytes:
+    """The version set of a write at another node. A younger one replaces an older one."""
+    return versions.replace(b"", 1, EPOCH_MS - age_ms << 16, flags, 0, expires_at_ms, b"", payload)
+
+
+def differences(*sets: bytes | None) -> bytes:
+    """A replica's answer to reads, with its own sets. None stands for an unreadable record."""
+    status = bytearray(replica.UNREADABLE if stored is None else replica.DIFFERENT for stored in sets)
+    read = read_batch_of([stored or b"" for stored in sets])
+    return packets.encode_differences(
+        replica.Compared(status, bytearray(read.data), read.offsets), 0, len(sets)
     )
 
 

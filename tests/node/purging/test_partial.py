@@ -160,3 +160,22 @@ def test_copies_from_the_outage_bring_nothing_back(disk):
             assert {*holders(one, b"k")} <= {"n1"}
 
     run(story())
+
+
+def test_large_values_that_are_deleted_while_a_site_is_down_stay_deleted():
+    """Each value fills a page of the census, so every page has fewer keys than were asked for."""
+
+    async def story():
+        async with proving(zones=("a", "b", "c")) as one:
+            keys = b"first", b"second", b"third"
+            for key in keys:
+                assert (await one.set("n1", key, bytes(1 << 20), w=3)).ok
+            one.crash("n3")
+            await purge(one)
+            assert await one.connect("n1").call(b"DEL", *keys) == b":3\r\n"
+            await purge(one)
+            await one.restart("n3")
+            await one.settle()
+            assert await one.connect("n3").call(b"EXISTS", *keys) == b":0\r\n"
+
+    run(story())

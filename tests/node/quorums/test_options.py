@@ -42,3 +42,17 @@ def test_the_greatest_time_that_the_refusal_names_is_taken() -> None:
     assert RequestOptions(ttl_ms=most).ttl_ms == most
     with pytest.raises(InvalidRequest):
         RequestOptions(ttl_ms=most + 1)
+
+
+def test_only_missing_quorums_are_inherited() -> None:
+    own, inherited = RequestOptions(1, 1, 1, 1), RequestOptions(2, 3, 4, 5, timeout_ms=6)
+    assert own.over(inherited) == own
+    assert RequestOptions().over(inherited) == RequestOptions(2, 3, 4, 5)
+
+
+def test_numbers_may_reach_their_limits() -> None:
+    assert parse_options([("r", "1"), ("ttl_ms", str(1 << 48))]) == RequestOptions(r=1, ttl_ms=1 << 48)
+    assert RequestOptions(pr=0).pr == 0
+    for name, text, error in (("r", "²", "local or each"), ("pr", "each", "number, not"), ("w", "0", "1 to")):
+        with pytest.raises(InvalidRequest, match=error):
+            parse_options([(name, text)])

@@ -1,0 +1,102 @@
+"""Writes pause for as long as somebody holds their bucket, and a hand-over waits for replication."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+
+from sadik.errors import Unavailable
+from sadik.features.keyspace.messages import PauseRequest
+from sadik.features.keyspace.pauses import outlast_switch
+from sadik.node.buckets.facts import Conversion, ConversionPhase
+from sadik.node.buckets.properties import BucketProperties
+from tests.network import in_virtual_time, pass_ms
+from tests.node.cluster import BUCKET, cluster
+from tests.node.coordinator.scripted_peers import item_of, version
+
+
+def three_sites():
+    return cluster(
+        3,
+        zones=("a", "b", "c"),
+        peers={"gossip_interval_ms": 300, "heartbeat_interval_ms": 200, "peer_timeout_ms": 800},
+    )
+
+
+def paused(one):
+    return [name for name in one.lives if BUCKET in one.node(name).buckets.paused]
+
+
+@in_virtual_time
+async def test_a_bucket_is_paused_until_the_latest_lease_of_each_holder_ends():
+    async with cluster(1) as one:
+        pauses = one.node("n1").pauses
+        await pauses.hold_here(BUCKET)
+        pauses.release_here(BUCKET)
+        for _ in range(2):
+            await pass_ms(0.3 * pauses.lease_ms)
+            await pauses.hold_here(BUCKET)
+        await pauses.hold_here(BUCKET, "other")
+        pauses.release_here(BUCKET, "other")
+        await pass_ms(0.9 * pauses.lease_ms)
+        assert paused(one)
+        await asyncio.wait_for(pauses.next_change(BUCKET), 1)
+        assert not paused(one)
+
+
+@in_virtual_time
+async def test_the_end_of_a_brake_wakes_the_waiting_clients():
+    async with cluster(1) as one:
+        pauses, bucket = one.node("n1").pauses, one.node("n1").buckets.for_write(BUCKET)
+        pauses.brake(bucket, is_on=True)
+        assert paused(one)
+        one.loop.call_later(0.01, lambda: pauses.brake(bucket, is_on=False))
+        await asyncio.wait_for(pauses.next_change(BUCKET), 1)
+        assert not paused(one)
+
+
+@in_virtual_time
+async def test_the_pause_of_a_conversion_stops_restores_and_delays_reads():
+    async with cluster(1) as one:
+        node = one.node("n1")
+        await node.background.stop()
+        before = node.pauses.mark()
+        steps = [Conversion(7, phase, 0, "n9", False, b"{}", 1) for phase in ConversionPhase]
+        node.buckets.convert(BUCKET, steps[ConversionPhase.PAUSED])
+        with pytest.raises(Unavailable, match="being converted"):
+            node.pauses.mark()
+        one.loop.call_later(0.01, node.buckets.convert, BUCKET, steps[ConversionPhase.OVER])
+        await outlast_switch(node.buckets, BUCKET)
+        assert node.pauses.mark() != before
+
+
+@in_virtual_time
+async def test_a_hand_over_repairs_first_and_resumes_with_the_new_properties():
+    async with three_sites() as one:
+        node = one.node("n1")
+        await node.pauses.tell(BUCKET, one.names)
+        await one.repair()
+        one.node("n2").store.merge_items([item_of(1, version(b"v"))])
+        async with node.pauses.replicated(PauseRequest(BUCKET, spared=("n3",)), ["n1"]):
+            assert (paused(one), one.values("n1", b"1")) == (["n1", "n2"], [b"v"])
+            node.buckets.set_properties(BUCKET, BucketProperties(lww=True))
+        assert paused(one) == []
+        assert all(one.node(name).buckets.get(BUCKET).lww for name in one.names)
+
+
+@pytest.mark.parametrize("reason", ["writes to replicate", "anti-entropy"])
+@in_virtual_time
+async def test_a_failed_hand_over_names_the_node_and_leaves_nothing_paused(reason):
+    async with three_sites() as one:
+        late = one.node("n2")
+        late.exchange.compare_with_live = AsyncMock(return_value=reason != "anti-entropy")
+        await late.replay.stop()
+        late.hints.add_sets("n3", [item_of(1, version(b"v"))])
+        between_attempts = []
+        one.loop.call_later(0.5, lambda: between_attempts.extend(paused(one)))
+        with pytest.raises(Unavailable, match=f"node n2 .*{reason}"):
+            async with one.node("n1").pauses.replicated(PauseRequest(BUCKET), ["n2"]):
+                pytest.fail("the block has run")
+        assert paused(one) == between_attempts == []

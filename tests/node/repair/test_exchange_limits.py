@@ -1,0 +1,127 @@
+"""Anti-entropy takes messages of the greatest size, and never reports a partition that it has not covered."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
+
+from sadik.errors import ProtocolError
+from sadik.kernels import replica
+from sadik.node.repair import exchange_messages as messages
+from sadik.node.repair.exchange_comparison import (
+    ExchangeProgress,
+    MerkleComparison,
+    read_page,
+)
+from sadik.node.repair.oversized import OversizedSets
+from tests.network import in_virtual_time, run
+from tests.node.exchange_sides import BUCKET, STAMP, ExchangeCluster, Side, address, name_of, one
+
+
+def ask(side, question, kind):
+    return msgspec.msgpack.decode(side.answers.answer(question), type=kind)
+
+
+@pytest.mark.parametrize(
+    ("most", "question"),
+    [
+        (
+            messages.SETS_KEYS_MAX,
+            lambda count: messages.Sets(bytes(16 * count), bytes(8 * count), bytes(8 * count)),
+        ),
+        (messages.SAME_KEYS_MAX, lambda count: messages.Same(7, bytes(16 * count), bytes(8 * count))),
+        (messages.LEAVES_MAX, lambda count: messages.Keys(3, messages.pack(range(count), 4), b"")),
+    ],
+)
+def test_a_question_may_reach_its_limit(most, question):
+    side = Side()
+    for count in (1, most):
+        assert side.answers.answer(question(count))
+    for count in (0, most + 1):
+        with pytest.raises(ProtocolError):
+            side.answers.answer(question(count))
+
+
+@pytest.mark.parametrize(("share", "count"), [(0.5, 2), (2, 1)])
+def test_an_answer_fills_a_page_and_has_at_least_one_value(share, count):
+    side = Side()
+    side.fill(range(3), bytes(int(messages.PAGE_BYTES_MAX * share) - len(one(1, 1, b""))))
+    question = messages.Sets(b"".join(map(address, range(3))), bytes(24), bytes(24))
+    assert len(ask(side, question, messages.Items).sets) == count
+    listing = side.holdings.list_keys(3, range(1 << side.holdings.bits), b"")
+    assert (len(listing.digests) // 16, bool(listing.last)) == (count, True)
+
+
+@pytest.mark.parametrize(("digests", "last"), [(b"", address(1)), (b"", b"\xff"), (address(1), b"")])
+def test_a_page_of_keys_must_advance(digests, last):
+    with pytest.raises(ProtocolError):
+        read_page(messages.Listing(digests, bytes(len(digests) // 2), last), [0], address(1), 0)
+
+
+@pytest.mark.parametrize(
+    "fault", ["none", "unreadable", "refused", "moving", "rebuilt here", "rebuilt there"]
+)
+def test_a_partition_is_covered_only_if_all_of_its_records_have_arrived(fault):
+    here, there, roots = Side(1), Side(2), []
+    there.fill([1])
+
+    async def call(payload):
+        match question := messages.decode_question(payload), fault:
+            case messages.Roots(), "rebuilt here" if roots:
+                here.trees.rebuild()
+            case messages.Roots(), _:
+                roots.append(question)
+            case messages.Nodes(), "rebuilt there":
+                there.trees.rebuild()
+            case messages.Sets(), "unreadable":
+                there.engine.rotten = {address(1)}
+            case messages.Sets(), "refused":
+                there.engine.put(address(1), name_of(1), one(1, STAMP), there.buckets.get(BUCKET).space)
+        return there.answers.answer(question)
+
+    async def pause():
+        if fault == "moving":
+            here.put(1, one(2, 5 + len(roots)))
+            there.put(1, one(1, 5 + len(roots)))
+
+    comparison = MerkleComparison(
+        here.holdings,
+        begin=here.begin(),
+        shared=lambda n: range(8),
+        progress=ExchangeProgress(),
+        call=call,
+        push=AsyncMock(),
+        pause=pause,
+    )
+    run(comparison.run(3))
+    assert {*range(8)} - comparison.covered == (
+        set() if fault == "none" else {here.trees.partition_of(address(1))}
+    )
+
+
+@pytest.mark.parametrize("flushing", [0, 1])
+@in_virtual_time
+async def test_a_round_waits_until_flushed_keys_have_left_the_trees(flushing):
+    cluster = ExchangeCluster(2)
+    sides, service = list(cluster.sides.values()), cluster.services["n000"]
+    sides[1].fill([1])
+    sides[flushing].trees.leaving[99] = 3, b""
+    asyncio.get_running_loop().call_later(1, sides[flushing].build)
+    service.start()
+    assert await service.compare_with_live(30_000)
+
+
+def test_a_set_may_fill_a_message_and_the_first_larger_ones_are_reported(caplog):
+    side, push = Side(), AsyncMock(side_effect=lambda items: bytes(len(items)))
+    oversized = OversizedSets(side.engine, 160 << 10)
+    payload = bytes(oversized.bytes_max - len(one(1, 1, b"")))
+    side.fill(range(17), payload + b"x")
+    side.fill([17], payload)
+    items = [(address(key), name_of(key), side.get(key)) for key in (0, *range(18))]
+    assert list(run(oversized.send(push, items))) == [*18 * [replica.LIMIT], 0]
+    assert len(oversized.keys()) == len(caplog.records) == 16
+    side.put(0, one(1, 99, payload))
+    assert len(oversized.keys()) == 15
