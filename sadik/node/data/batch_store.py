@@ -362,12 +362,8 @@ class BatchStore(RecordOwner):
         stamp_limit = limit_at(now_ms, self._offset_max_ms)
         stamp_last, unreadable = replica.merge(batch, stored, stamp_limit, now_ms)
         ticket = self._store_merged(batch, stamp_last, stamp_limit, now_ms) if stamp_last else 0
-        # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
-        if unreadable and not self.engine.in_doubt:
-            # These sets have replaced records that could not be read, and may be older than those were.
-            for index in range(stored.taken):
-                if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
-                    self.note_unreadable(batch.digest(index))
+        if unreadable:
+            self._note_replaced(batch, stored)
         done = stored.taken
         while done < batch.count:
             # The stored sets may be much larger than the new ones. The rest is merged in parts.
@@ -375,12 +371,21 @@ class BatchStore(RecordOwner):
             rest.link()
             self.lay_out(rest, True)
             stored = self.read(rest)
-            stamp_last, _ = replica.merge(rest, stored, stamp_limit, now_ms)
+            stamp_last, unreadable = replica.merge(rest, stored, stamp_limit, now_ms)
             if stamp_last:
                 ticket = self._store_merged(rest, stamp_last, stamp_limit, now_ms)
+            if unreadable:
+                self._note_replaced(rest, stored)
             batch.status[done : done + stored.taken] = rest.status[: stored.taken]
             done += stored.taken
         return ticket
+
+    def _note_replaced(self, batch: columns.Batch, stored: ReadBatch) -> None:
+        """Request the repair of unreadable records that a merge has replaced, perhaps by older sets."""
+        # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
+        for index in range(0 if self.engine.in_doubt else stored.taken):
+            if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
+                self.note_unreadable(batch.digest(index))
 
     def _store_merged(self, batch: columns.Batch, stamp_last: int, stamp_limit: int, now_ms: int) -> int:
         self._store(batch, stamp_last, stamp_limit)
