@@ -7,7 +7,7 @@ condition, a union in place of an intersection, or a dropped call.
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
 from pathlib import Path
@@ -57,6 +57,19 @@ def are_apart(mutations: Sequence[Mutation]) -> bool:
         one.path != other.path or one.end <= other.start or other.end <= one.start
         for one, other in combinations(mutations, 2)
     )
+
+
+def groups_apart(mutations: Mapping[int, Mutation]) -> list[list[int]]:
+    """Divide numbered mutations into a few groups, each of which can be planted together."""
+    groups: list[list[int]] = []
+    for number, mutation in mutations.items():
+        for group in groups:
+            if all(are_apart([mutation, mutations[other]]) for other in group):
+                group.append(number)
+                break
+        else:
+            groups.append([number])
+    return groups
 
 
 def planted_together(mutations: Sequence[Mutation], source: str) -> str:

@@ -13,23 +13,22 @@ import ast
 import os
 import random
 import sys
-import time
-from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 import click
 import pytest
 
-from tests.mutants.mutation import Mutation, mutations_of
-from tests.mutants.noticing import Look, Looker
-from tests.mutants.protocols import PROTOCOLS, Protocol
+from tests.mutants.mutation import Mutation, groups_apart, mutations_of
+from tests.mutants.noticing import Look, Looker, function_of
+from tests.mutants.protocols import PROTOCOLS
 
 ROOT = Path(__file__).resolve().parents[2]
 STAGES = ("its tests", "tests beside", "integration tests")
-LOOK_S_MAX = 6.0
-"""Seconds of the processor that the tests of a stage may look for one mutation."""
+QUICK_S, SLOW_S = 1.2, 4.0
+"""The CPU time for a test in the first and second pass. Bisection repeats a test, so slow ones come last."""
 _ROUND = 10
 
 
@@ -43,27 +42,37 @@ def nearest(path: Path) -> tuple[list[str], list[str]]:
 
 
 class Target(NamedTuple):
-    """A source file, or one function of it, with the test files of each of the ``STAGES``."""
+    """A source file, or some functions of it, with the test files of each of the ``STAGES``."""
 
     path: Path
     stages: Sequence[list[str]]
-    function: str = ""
+    functions: Sequence[str] = ()
 
     def mutations(self, source: str, tree: ast.Module) -> Iterator[Mutation]:
-        if self.function:
-            named = [node for node in ast.walk(tree) if getattr(node, "name", "") == self.function]
+        if self.functions:
+            named = [node for node in ast.walk(tree) if getattr(node, "name", "") in self.functions]
             tree = ast.Module(named, [])
         return mutations_of(self.path, source, tree)
 
 
-def targets_of(protocol: Protocol) -> Iterator[Target]:
-    for source in protocol.sources.split():
-        pattern, _, function = source.partition("::")
-        for path in map(Path, matching("sadik", pattern)):
-            own, _ = nearest(path)
-            later = [matching("tests", patterns) for patterns in (protocol.tests, protocol.integration)]
-            stages = [own, *([file for file in files if file not in own] for files in later)]
-            yield Target(path, stages, function)
+@cache
+def listed_files() -> dict[Path, tuple[str, list[str]]]:
+    """The protocol of each file, and its functions if only some are listed."""
+    listed: dict[Path, tuple[str, list[str]]] = {}
+    for name, protocol in PROTOCOLS.items():
+        for source in protocol.sources.split():
+            pattern, _, functions = source.partition("::")
+            for file in matching("sadik", pattern):
+                listed.setdefault(Path(file), (name, functions.split(",") if functions else []))
+    return listed
+
+
+def targets_of(name: str) -> Iterator[Target]:
+    protocol = PROTOCOLS[name]
+    later = [matching("tests", patterns) for patterns in (protocol.tests, protocol.integration)]
+    for path, (owner, functions) in listed_files().items():
+        if owner == name:
+            yield Target(path, [nearest(path)[0], *later], functions)
 
 
 def matching(folder: str, patterns: str) -> list[str]:
@@ -99,8 +108,6 @@ class Hunt:
             if not numbers or number + 1 in numbers
         }
         self.count = len(self.alive)
-        self.noticed: Counter[str] = Counter()
-        self.reached: Counter[int] = Counter()
         self._seeds = seeds
 
     @property
@@ -116,49 +123,55 @@ class Hunt:
             items.setdefault(item.nodeid.partition("::")[0], []).append(item)
         looker = Looker(self.mutations, self._sources, self._trees)
         session.config.pluginmanager.register(looker)
-        looks: dict[str, list[Look]] = {}
-        for stage in STAGES:
-            for number, mutation in list(self.alive.items()):
-                if not (files := self._stages[mutation.path].get(stage)):
-                    continue
-                for file in files:
-                    if file not in looks:
-                        looks[file] = looker.tests(items.get(file, ()))
-                        _tell_of(file, looks[file])
-                self._look(looker, number, stage, [look for file in files for look in looks[file]])
+        for limit_s in (QUICK_S, SLOW_S):
+            postponed = {}
+            for file in self._needed_files():
+                if tests := items.pop(file, None):
+                    began_s = _cpu_s()
+                    rests = [
+                        self._run_tests(looker, group, tests, limit_s) for group in groups_apart(self.alive)
+                    ]
+                    postponed[file] = max(rests, key=len)
+                    click.echo(f"# {file}: {_cpu_s() - began_s:.1f} s")
+            items = postponed
         for first in range(0, self._seeds, _ROUND):
-            seeds = looker.seeds(range(first, min(first + _ROUND, self._seeds)))
-            _tell_of(f"seeds from {first}", seeds)
-            for seed in seeds:
-                self._look_together(looker, seed)
+            if self.alive:
+                for seed in looker.seeds(range(first, min(first + _ROUND, self._seeds))):
+                    self._look(looker, list(self.alive), seed)
         for number in self.alive:
-            self._tell(number, f"LIVES, and {self.reached[number]} looks came to it")
+            self._tell(number, "LIVES")
         return True
 
-    def _look(self, looker: Looker, number: int, stage: str, looks: Sequence[Look]) -> None:
-        began_s = time.monotonic()
-        chosen: list[Look] = []
-        left_s = LOOK_S_MAX
-        for look in sorted(looks, key=lambda look: look.cpu_s):
-            if look.passed and number in look.reached and look.cpu_s < left_s:
-                chosen.append(look)
-                left_s -= look.cpu_s
-        self.reached[number] += len(chosen)
-        by = looker.noticed([number], chosen) if chosen else ""
-        if by:
-            del self.alive[number]
-            self.noticed[stage] += 1
-            self._tell(number, f"noticed by {stage} in {time.monotonic() - began_s:.1f} s, {by}")
-        else:
-            self._tell(number, f"missed by {stage}, {len(chosen)} of which came to it")
+    def _needed_files(self) -> Iterator[str]:
+        """The test files of each mutation, stage by stage, for as long as it survives."""
+        for stage in STAGES:
+            for number, mutation in list(self.alive.items()):
+                for file in self._stages[mutation.path].get(stage, ()):
+                    if number in self.alive:
+                        yield file
 
-    def _look_together(self, looker: Looker, seed: Look) -> None:
-        numbers = [number for number in self.alive if seed.passed and number in seed.reached]
-        self.reached.update(numbers)
-        for number in looker.noticed_among(numbers, seed):
+    def _run_tests(
+        self, looker: Looker, numbers: list[int], tests: list[pytest.Item], limit_s: float
+    ) -> list[pytest.Item]:
+        """Run the tests of a file against some mutations. Returns those left for the second pass."""
+        while numbers and (index := looker.first_failure(numbers, tests, limit_s)) is not None:
+            failed, *tests = tests[index:]
+            look = looker.test(failed, limit_s)
+            if limit_s == QUICK_S and look.cpu_s > QUICK_S / 2:
+                return [failed, *tests]
+            self._look(looker, numbers, look)
+            numbers = [number for number in numbers if number in self.alive]
+            if not look.passed:
+                tests = [test for test in tests if function_of(test) != function_of(failed)]
+        return []
+
+    def _look(self, looker: Looker, numbers: Sequence[int], look: Look) -> None:
+        if not look.passed:
+            click.echo(f"# {look.name} does not count: it fails or is too slow without a mutation")
+            return
+        for number in looker.noticed_among([number for number in numbers if number in look.reached], look):
             del self.alive[number]
-            self.noticed["seeds"] += 1
-            self._tell(number, f"noticed by seeds, {seed.name}")
+            self._tell(number, f"noticed by {look.name}")
 
     def _tell(self, number: int, text: str) -> None:
         mutation = self.mutations[number]
@@ -166,10 +179,8 @@ class Hunt:
         click.echo(f"{number + 1}/{len(self.mutations)} {mutation.path}:{mutation.line} {text}: {line}")
 
 
-def _tell_of(name: str, looks: Sequence[Look]) -> None:
-    failed = [look.name for look in looks if not look.passed]
-    told = f", {len(failed)} fail without a mutation and do not count: {', '.join(failed)}" if failed else ""
-    click.echo(f"# {name}: {len(looks)} looks in {sum(look.cpu_s for look in looks):.1f} s{told}")
+def _cpu_s() -> float:
+    return sum(os.times()[:4])
 
 
 @click.command()
@@ -209,7 +220,7 @@ def mutations(
     sources, chosen = ([one.resolve().relative_to(ROOT) for one in some] for some in (files, tests))
     targets = [Target(path, nearest(path)) for path in sources]
     for name in PROTOCOLS if "all" in protocols else protocols:
-        targets += targets_of(PROTOCOLS[name])
+        targets += targets_of(name)
     if chosen:
         targets = [target._replace(stages=[[*map(str, chosen)]]) for target in targets]
     if seeds is None:
@@ -223,11 +234,10 @@ def mutations(
         os.execve(sys.executable, sys.orig_argv, os.environ | {"SADIK_KERNELS": "mixed"})
     # Each look is told of here, and not by pytest.
     quiet = ["-q", "-s", "--tb=no", "--continue-on-collection-errors", "-p", "no:cacheprovider"]
-    imported = ["-W", "ignore::pytest.PytestAssertRewriteWarning"]
     deep = ["-m", "not torture"] if protocols else []
-    pytest.main([*quiet, *imported, *deep, *hunt.tests], plugins=[hunt])
-    click.echo(f"{hunt.count - len(hunt.alive)} of {hunt.count} noticed: {dict(hunt.noticed)}")
-    click.echo(f"# {sum(os.times()[:4]):.0f} s of CPU time")
+    pytest.main([*quiet, "--assert=plain", *deep, *hunt.tests], plugins=[hunt])
+    click.echo(f"{hunt.count - len(hunt.alive)} of {hunt.count} noticed")
+    click.echo(f"# {_cpu_s():.0f} s of CPU time")
     sys.exit(1 if hunt.alive else 0)
 
 

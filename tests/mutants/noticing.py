@@ -1,9 +1,8 @@
 """Looks for mutations with tests and seeds, each in a fork of one process that has imported everything.
 
-A look begins at once, and a mutation that hangs or eats memory ends with its fork. Each test and each seed
-runs once without a mutation, in code that tells which mutations would make a difference there. Only these
-tests and seeds look for a mutation then, the fastest first. A seed runs with all of its mutations at once,
-because few of them fail.
+A fork starts at once, and a mutation that hangs or eats memory ends with it. Few tests fail, so each test or
+seed runs with all surviving mutations at once. A test that fails runs again on the unchanged code, with
+probes that report the mutations that it reaches. Bisection then finds those that make it fail alone.
 """
 
 from __future__ import annotations
@@ -15,11 +14,12 @@ import resource
 import signal
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from multiprocessing import Pipe
 from pathlib import Path
+from types import CodeType
 from typing import Any, TypeVar
 
 import pytest
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 MEMORY_MAX = 4 << 30
 SLOWER_MAX = 5
-"""A test that takes so many times as long as without the mutation, and some seconds, has noticed it."""
+"""A test that takes so many times as long as without the mutation, plus a second, has noticed it."""
 CASES_S_MAX = 1.5
 """The remaining cases of a parametrized test are skipped once it has used this much CPU time."""
 WAIT_S = 300
@@ -53,14 +53,18 @@ class Look:
     passed: bool
 
 
+def function_of(item: pytest.Item) -> str:
+    """The name that all cases of a parametrized test share."""
+    return item.nodeid.partition("[")[0]
+
+
 def end_after(cpu_s: float) -> None:
     """This process ends when it has used so many more seconds of the processor."""
-    _, most = resource.getrlimit(resource.RLIMIT_CPU)
-    resource.setrlimit(resource.RLIMIT_CPU, (int(time.process_time() + cpu_s) + 1, most))
+    signal.setitimer(signal.ITIMER_PROF, cpu_s)
 
 
-def forked(work: Callable[[], T]) -> T | None:
-    """The result of some work, done in a fork; None if that did not live to tell."""
+def forked(work: Callable[[], Iterator[T]]) -> list[T]:
+    """Run a generator in a fork, and return the items that it yields before it ends or dies."""
     here, there = Pipe(duplex=False)
     # A collection in the fork would copy every page of this process.
     gc.freeze()
@@ -73,14 +77,17 @@ def forked(work: Callable[[], T]) -> T | None:
         # Simulated disks map much memory that they never touch, and this limit does not count it.
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_MAX, MEMORY_MAX))
         try:
-            there.send(work())
+            for result in work():
+                there.send(result)
         finally:
             os._exit(0)
     there.close()
+    results: list[T] = []
     try:
-        return here.recv() if here.poll(WAIT_S) else None
-    except EOFError:
-        return None
+        with suppress(EOFError):
+            while here.poll(WAIT_S):
+                results.append(here.recv())
+        return results
     finally:
         here.close()
         # With all processes that its tests have started.
@@ -99,28 +106,41 @@ class Looker:
     ) -> None:
         self._mutations = mutations
         self._sources = sources
-        self._loaded = {path: Loaded(path) for path in sources}
-        self._probed = {
-            path: probed(
-                tree, {number: mutation for number, mutation in enumerate(mutations) if mutation.path == path}
-            )
-            for path, tree in trees.items()
-        }
+        self._loaded = {path: Loaded(path) for path in sorted({mutation.path for mutation in mutations})}
+        self._probed: dict[Path, CodeType] = {}
+        for path, loaded in self._loaded.items():
+            own = {number: mutation for number, mutation in enumerate(mutations) if mutation.path == path}
+            self._probed[path] = loaded.compiled(probed(trees[path], own))
+        self._compiled: dict[tuple[Mutation, ...], CodeType] = {}
         self._failed = False
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._failed |= report.failed
 
-    def tests(self, items: Sequence[pytest.Item]) -> list[Look]:
-        """Run tests without a mutation: those of a file in one fork."""
-        files: dict[str, list[pytest.Item]] = {}
-        for item in items:
-            files.setdefault(item.nodeid.partition("::")[0], []).append(item)
-        found: list[Look] = []
-        for some in files.values():
-            runs = [(item.nodeid, lambda item=item: self._passes(item)) for item in some]
-            found += self._measured(runs)
-        return found
+    def first_failure(
+        self, numbers: Sequence[int], items: Sequence[pytest.Item], cpu_s_max: float
+    ) -> int | None:
+        """The index of the first test that fails or times out with these mutations planted."""
+        codes = self._mutated(numbers)
+
+        def passing() -> Iterator[str]:
+            self._plant(codes)
+            spent_s = defaultdict[str, float](float)
+            for item in items:
+                if spent_s[function_of(item)] <= CASES_S_MAX:
+                    began_s = time.process_time()
+                    end_after(cpu_s_max)
+                    if not self._passes(item):
+                        return
+                    spent_s[function_of(item)] += time.process_time() - began_s
+                yield item.nodeid
+
+        passed = len(forked(passing))
+        return passed if passed < len(items) else None
+
+    def test(self, item: pytest.Item, cpu_s_max: float) -> Look:
+        """Run a test without a mutation."""
+        return self._measured(item.nodeid, lambda: self._passes(item), cpu_s_max)
 
     def seeds(self, numbers: Sequence[int]) -> list[Look]:
         names = sorted(PROFILES)
@@ -131,59 +151,56 @@ class Looker:
             # The disks that a run begins on are made by the shipped code.
             formed_disks(plan.shape)
             runs.append((f"{name} {seed}", lambda plan=plan: not run_plan(plan).violations))
-        return [look for run in runs for look in self._measured([run])]
+        return [self._measured(name, run, WAIT_S) for name, run in runs]
 
-    def _measured(self, runs: Sequence[tuple[str, Callable[[], bool]]]) -> list[Look]:
-        def measure() -> dict[str, tuple[float, frozenset[int], bool]]:
+    def _measured(self, name: str, run: Callable[[], bool], cpu_s_max: float) -> Look:
+        def measure() -> Iterator[tuple[float, frozenset[int], bool]]:
             reached: set[int] = set()
             listen(reached.add)
-            for path, tree in self._probed.items():
-                self._loaded[path].become(tree)
-            found, spent_s = {}, defaultdict[str, float](float)
-            for name, run in runs:
-                if spent_s[test := name.partition("[")[0]] > CASES_S_MAX:
-                    continue
-                reached.clear()
-                began_s = time.process_time()
-                passed = run()
-                cpu_s = time.process_time() - began_s
-                spent_s[test] += cpu_s
-                found[name] = cpu_s, frozenset(reached), passed
-            return found
+            self._plant(self._probed)
+            end_after(cpu_s_max)
+            passed = run()
+            yield time.process_time(), frozenset(reached), passed
 
-        results = forked(measure)
-        if results is None:
-            return []
-        return [Look(name, run, *results[name]) for name, run in runs if name in results]
+        (result,) = forked(measure) or [(cpu_s_max, frozenset(), False)]
+        return Look(name, run, *result)
 
     def noticed_among(self, numbers: Sequence[int], look: Look) -> list[int]:
         """The mutations with which a test or a seed fails. Each of them has made it fail alone."""
         if not numbers:
             return []
         if are_apart([self._mutations[number] for number in numbers]):
-            if not self.noticed(numbers, [look]):
+            if not self._fails(numbers, look):
                 return []
             if len(numbers) == 1:
                 return list(numbers)
         half = len(numbers) // 2
         return self.noticed_among(numbers[:half], look) + self.noticed_among(numbers[half:], look)
 
-    def noticed(self, numbers: Sequence[int], looks: Sequence[Look]) -> str:
-        """The first of some tests or seeds that fails with these mutations planted; nothing if none does."""
+    def _fails(self, numbers: Sequence[int], look: Look) -> bool:
+        codes = self._mutated(numbers)
+
+        def run() -> Iterator[bool]:
+            self._plant(codes)
+            end_after(1 + SLOWER_MAX * look.cpu_s)
+            yield look.run()
+
+        return forked(run) != [True]
+
+    def _mutated(self, numbers: Sequence[int]) -> dict[Path, CodeType]:
+        """Compile the mutated files. This happens before the fork, so that later forks reuse the code."""
         mutations = [self._mutations[number] for number in numbers]
+        codes = {}
+        for path in {mutation.path for mutation in mutations}:
+            own = tuple(mutation for mutation in mutations if mutation.path == path)
+            if own not in self._compiled:
+                self._compiled[own] = self._loaded[path].compiled(planted_together(own, self._sources[path]))
+            codes[path] = self._compiled[own]
+        return codes
 
-        def look() -> str:
-            for path in {mutation.path for mutation in mutations}:
-                own = [mutation for mutation in mutations if mutation.path == path]
-                self._loaded[path].become(planted_together(own, self._sources[path]))
-            for one in looks:
-                end_after(2 + SLOWER_MAX * one.cpu_s)
-                if not one.run():
-                    return one.name
-            return ""
-
-        found = forked(look)
-        return "which did not end" if found is None else found
+    def _plant(self, codes: Mapping[Path, CodeType]) -> None:
+        for path, code in codes.items():
+            self._loaded[path].become(code)
 
     def _passes(self, item: pytest.Item) -> bool:
         function: Any = getattr(item, "function", None)

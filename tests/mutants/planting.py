@@ -29,14 +29,16 @@ class Loaded:
         module = importlib.import_module(".".join(path.with_suffix("").parts))
         self._file = str(module.__file__)
         self._functions: defaultdict[Key, list[FunctionType]] = defaultdict(list)
-        for one in gc.get_objects():
-            # isinstance would wake the lazy objects of libraries that other tests have imported.
+        for one in gc.get_referrers(vars(module)):
             if type(one) is FunctionType and one.__code__.co_filename == self._file:
                 self._functions[_key(one.__code__)].append(one)
 
-    def become(self, source: str | ast.Module) -> None:
+    def compiled(self, source: str | ast.Module) -> CodeType:
+        return compile(source, self._file, "exec", dont_inherit=True)
+
+    def become(self, module: CodeType) -> None:
         """Run this code from now on. Each function is still on the line where it was."""
-        for code in _codes(compile(source, self._file, "exec", dont_inherit=True)):
+        for code in _codes(module):
             for function in self._functions.get(_key(code), ()):
                 function.__code__ = code
 
@@ -99,7 +101,9 @@ def listen(reached: Callable[[int], None]) -> None:
     """Hear of each number that probed code comes to."""
 
     def ordered(number: int, sign: str, left: Any, right: Any) -> Any:
-        if left == right:
+        equal = left == right
+        # The operands may be numpy arrays.
+        if equal if isinstance(equal, bool) else equal.any():
             reached(number)
         match sign:
             case "<":

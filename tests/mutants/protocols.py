@@ -1,4 +1,7 @@
-"""The source files of each protocol, and the tests that run against their mutants."""
+"""The source files of each protocol, and the tests that run against their mutants.
+
+A file belongs to the first protocol that matches it. Every file of ``node/`` must have one.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,8 @@ class Protocol(NamedTuple):
     """Space-separated glob patterns.
 
     Attributes:
-        sources: Relative to ``sadik/``. ``FILE::NAME`` selects one function.
-        tests: Relative to ``tests/``.
+        sources: Relative to ``sadik/``. ``FILE::NAME,NAME`` selects some functions.
+        tests: Relative to ``tests/``, the fastest first.
         integration: Slower tests, which run only if a mutant survives ``tests``.
     """
 
@@ -41,14 +44,75 @@ PROTOCOLS = {
         "features/consistent/test_endings.py node/test_bucket_expiry.py node/test_time_passes.py",
     ),
     "refill": Protocol(
-        "node/rebalancing/refills.py node/rebalancing/copy_*.py node/rebalancing/copying.py::fetch_page "
-        "node/repair/exchange_comparison.py::_refill",
+        "node/rebalancing/refills.py node/rebalancing/copy_*.py",
         "node/rebalancing/test_refill*.py node/rebalancing/test_copy_*.py",
         "node/rebalancing/test_copying.py",
     ),
     "tombstone-proof": Protocol(
         "node/purging/*.py members/proof_record.py",
-        "node/purging/test_proofs.py",
+        "node/purging/test_*.py",
         "node/test_old_copies.py",
+    ),
+    "admission": Protocol(
+        "commands/admission.py commands/entrance.py commands/request_queue.py node/load.py node/pace.py",
+        "commands/test_admission.py commands/test_entrance.py commands/test_request_queue.py "
+        "node/test_workers.py",
+        "api/test_overload.py api/test_rights.py api/resp/test_metering.py",
+    ),
+    "commit-order": Protocol(
+        "commands/publishing.py commands/ordering.py commands/loop.py::_commit_or_note_refusal,_leave_order",
+        "commands/test_message_order.py features/consistent/test_order.py",
+        "node/test_refused_commits.py commands/test_growth.py api/resp/test_sentinel.py",
+    ),
+    "sites": Protocol(
+        "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
+        "features/transactions/write_back.py features/keyspace/failback.py features/keyspace/pauses.py",
+        "node/quorums/test_s*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
+        "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
+        "commands/test_routing.py node/takeover/test_broken_links.py "
+        "features/keyspace/test_flushing.py features/operations/test_bucket_changes.py "
+        "features/operations/test_node_down.py slow_links/test_failback.py",
+    ),
+    "quorum": Protocol(
+        "node/coordinator/*.py node/quorums/*.py node/replica/*.py",
+        "node/quorums/test_*.py node/replica/test_*.py node/coordinator/test_*.py",
+        "node/test_wiring.py node/test_replica_turns.py node/test_refused_commits.py "
+        "node/test_cluster_rea*.py node/test_answers_that_count.py node/test_contexts_and_times.py "
+        "node/test_sick_node.py node/test_*_behind.py node/test_cluster_limits.py "
+        "commands/test_concurrent_writes.py node/takeover/test_failed_updates.py "
+        "node/takeover/test_paused_node.py features/consistent/test_batches.py",
+    ),
+    "store": Protocol(
+        "node/data/*.py",
+        "node/data/test_*.py features/collections/test_field_expiry.py node/repair/test_holdings.py "
+        "node/repair/test_unreadable_records.py node/garbage_collection/test_pruning_rules.py "
+        "node/garbage_collection/test_collector.py features/transactions/test_transaction.py "
+        "commands/datatypes/test_counters.py",
+        "commands/test_endings.py commands/datatypes/test_hash_expiry.py commands/test_growth.py "
+        "node/buckets/test_resolving.py node/test_*_behind.py node/test_cluster_limits.py "
+        "commands/test_concurrent_writes.py features/collections/test_endings.py types/test_model.py",
+    ),
+    "buckets": Protocol(
+        "node/buckets/*.py",
+        "node/rebalancing/test_spaces.py node/buckets/test_*.py features/conversions/test_participant.py",
+        "node/test_tags.py features/keyspace/test_flushing.py features/operations/test_bucket_changes.py",
+    ),
+    "repair": Protocol(
+        "node/repair/*.py",
+        "node/repair/test_*.py node/rebalancing/test_refill*.py",
+        "node/test_moves_hints.py node/coordinator/test_fallback.py node/rebalancing/test_c*.py "
+        "node/test_cluster_hints.py node/purging/test_partial.py",
+    ),
+    "rebalancing": Protocol(
+        "node/rebalancing/*.py",
+        "node/rebalancing/test_*.py",
+        "node/test_moves_hints.py features/operations/test_rebalancing.py node/test_layout_*.py",
+    ),
+    "lifecycle": Protocol(
+        "node/*.py",
+        "node/test_cluster_state.py node/test_workers.py node/test_identity.py node/test_node.py "
+        "node/test_wiring.py node/test_embedded.py",
+        "node/test_old_copies.py node/test_sick_node.py node/test_cluster_ready.py "
+        "node/test_refused_members.py node/test_policies.py node/rebalancing/test_refills.py",
     ),
 }

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 
-from tests.mutants.mutation import are_apart, mutations_of, planted_together
-from tests.mutants.mutations import ROOT, matching, nearest, targets_of
+from tests.mutants.mutation import are_apart, groups_apart, mutations_of, planted_together
+from tests.mutants.mutations import ROOT, listed_files, matching, nearest, targets_of
 from tests.mutants.noticing import Look, Looker
 from tests.mutants.planting import Loaded, listen, probed
 from tests.mutants.protocols import PROTOCOLS
@@ -58,10 +60,22 @@ def test_every_pattern_of_a_protocol_matches(name: str) -> None:
     for folder, patterns in zip(("sadik", "tests", "tests"), protocol, strict=True):
         for pattern in patterns.split():
             assert matching(folder, pattern.partition("::")[0]), pattern
-    for target in targets_of(protocol):
-        if target.function:
-            source = (ROOT / target.path).read_text()
-            assert any(target.mutations(source, ast.parse(source))), target
+    for target in targets_of(name):
+        for function in target.functions:
+            assert f"def {function}(" in (ROOT / target.path).read_text()
+
+
+def test_every_file_of_the_core_of_admission_and_of_commit_order_has_a_protocol() -> None:
+    files = matching("sadik", "node/**/*.py")
+    subject = re.compile(r'\A"""Admission control|^class CommitOrder:|commit_order\.add', re.MULTILINE)
+    files += [file for file in matching("sadik", "**/*.py") if subject.search((ROOT / file).read_text())]
+    assert [file for file in files if Path(file) not in listed_files()] == []
+
+
+def test_a_file_belongs_to_the_first_protocol_that_matches_it() -> None:
+    fence = Path("sadik/node/data/fence.py")
+    assert fence in [target.path for target in targets_of("takeover")]
+    assert fence not in [target.path for target in targets_of("store")]
 
 
 def test_mutations_that_are_apart_are_planted_together() -> None:
@@ -69,7 +83,8 @@ def test_mutations_that_are_apart_are_planted_together() -> None:
     apart = [mutations["<="], mutations["in"], mutations["or"]]
     assert are_apart(apart)
     assert "if ä <= b or c in ä:" in planted_together(apart, SOURCE)
-    assert not are_apart([*apart, mutations["(not (ä < b and c not in ä))"]])
+    overlapping = [*apart, mutations["(not (ä < b and c not in ä))"]]
+    assert groups_apart(dict(enumerate(overlapping))) == [[0, 1, 2], [3]]
 
 
 @pytest.mark.deep
@@ -108,16 +123,24 @@ def test_functions_change_where_they_are_and_tell_which_mutations_matter(
 
     reached: set[int] = set()
     listen(reached.add)
-    loaded.become(probed(tree, mutations))
+    loaded.become(loaded.compiled(probed(tree, mutations)))
     assert f(1, 2) == 1
     assert boundary not in reached
     assert f(2, 2) == 2
     assert reached == set(mutations)
 
-    loaded.become(mutations[boundary].planted(source))
+    loaded.become(loaded.compiled(mutations[boundary].planted(source)))
     assert f(2, 2) == 1
-    loaded.become(source)
+    loaded.become(loaded.compiled(source))
     assert f(2, 2) == 2
+
+
+def test_probes_take_arrays() -> None:
+    source = "def f(a):\n    return a < 2\n"
+    tree, names, reached = ast.parse(source), {}, []
+    listen(reached.append)
+    exec(compile(probed(tree, dict(enumerate(mutations_of(PATH, source, tree)))), PATH, "exec"), names)
+    assert (names["f"](np.array([1, 2])).tolist(), reached) == ([True, False], [0])
 
 
 @pytest.mark.deep
@@ -127,4 +150,4 @@ def test_tests_notice_mutations(file: str) -> None:
     arguments = (f"sadik/{file}", "--count", "4", "--seeds", "0", "--test", own)
     command = [sys.executable, "-m", "tests.mutants.mutations", *arguments]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
-    assert "noticed by its tests" in done.stdout, done.stdout + done.stderr
+    assert f"noticed by {own}" in done.stdout, done.stdout + done.stderr
