@@ -106,9 +106,7 @@ def _repeated_parameter(name: str, description: str) -> Json:
 
 _CURSOR: Final = _query("cursor", "The cursor of the page before; left out to start.", _TEXT)
 _COUNT: Final = _query(
-    "count",
-    "Elements in the page. A small set or hash comes whole.",
-    {"type": "integer", "minimum": 1, "maximum": PAGE_MAX},
+    "count", "Elements in the page.", {"type": "integer", "minimum": 1, "maximum": PAGE_MAX}
 )
 _TTL: Final = _query("ttl_ms", "Time to live of the key from now on.", {"type": "integer", "minimum": 1})
 _WAIT: Final = _query(

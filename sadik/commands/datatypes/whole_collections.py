@@ -50,7 +50,7 @@ STEP: Final = 5000
 REPEATS_MAX: Final = 1 << 20
 """The most elements that a negative count may ask for."""
 _SMALL_BYTES: Final = 128 << 10
-"""A scan returns a small collection of up to this size in one page. Any default listpack of Redis fits."""
+"""Without COUNT, a scan returns a small collection of up to this size whole. Any listpack of Redis fits."""
 _DRAWN_MAX: Final = 64
 """The most random names that are drawn before their size is checked. They take 4 MiB at most."""
 
@@ -304,6 +304,9 @@ def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
     if collection is None:
         return [b"0", []]
     count, matches, with_values = SCAN_COUNT_DEFAULT, None, kind != typed.SET
+    if len(collection) <= kernel.SMALL_MAX and collection.bytes_whole() <= _SMALL_BYTES:
+        # Only a single page can have the order of HGETALL.
+        count = kernel.SMALL_MAX
     rest = iter(call.arguments[3:])
     for option in rest:
         word = option_word(option)
@@ -319,9 +322,6 @@ def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
         count = parse_integer(operand)
         if count < 1:
             raise CommandError(SYNTAX_ERROR)
-    if len(collection) <= kernel.SMALL_MAX and collection.bytes_whole() <= _SMALL_BYTES:
-        # Redis ignores COUNT here, too. Only a single page can have the order of HGETALL.
-        count = kernel.SMALL_MAX
     cursor, items = collection.page(cursor, min(count, SCAN_COUNT_MAX))
     found: list[bytes] = []
     for name, value in items:

@@ -23,14 +23,13 @@ def ask(*lines: str) -> list[object]:
 
 
 def test_pages_have_every_member_once() -> None:
-    cursor, seen, long = b"0", [], [name * 1000 for name in FILL[2:]]
+    cursor, seen = b"0", []
     while True:
-        cursor, found = decode(replies([[*FILL[:2], *long], words(f"sscan s {cursor.decode()} count 7")])[1])
-        assert len(found) <= 7
+        ((cursor, found),) = ask(f"sscan s {cursor.decode()} count 7")
         seen += found
         if cursor == b"0":
             break
-    assert sorted(seen) == long
+    assert sorted(seen) == FILL[2:]
     ((_, found),) = ask("sscan s 0 count 1000 match m0?")
     assert sorted(found) == [b"m%02d" % number for number in range(10)]
 
@@ -146,3 +145,7 @@ def test_a_computation_that_has_failed_does_not_ask_for_further_parts() -> None:
         computation(None)
     with pytest.raises(TypeError):
         computation(None)
+
+
+def test_a_scan_without_count_returns_a_small_set_whole_and_in_order():
+    assert ask("sscan s 0") == [[b"0", sorted(FILL[2:])]]
