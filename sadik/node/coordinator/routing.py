@@ -176,7 +176,7 @@ class Choice(NamedTuple):
         serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
         is_running = self._running()
         # A fallback that coordinates without any primary keeps only hints.
-        is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1)[:, None]
+        is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1, keepdims=True)
         is_skipped &= (~is_running | mask_of(nodes, self.unfit))[primaries]
         return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
 
