@@ -56,7 +56,7 @@ PROTOCOLS = {
     "admission": Protocol(
         "commands/admission.py commands/entrance.py commands/request_queue.py node/load.py node/pace.py",
         "commands/test_admission.py commands/test_entrance.py commands/test_request_queue.py "
-        "node/test_workers.py",
+        "node/test_workers.py node/test_load.py commands/test_connection_state.py",
         "api/test_overload.py api/test_rights.py api/resp/test_metering.py",
     ),
     "commit-order": Protocol(
