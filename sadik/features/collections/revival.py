@@ -58,7 +58,7 @@ class Reviver(Feature):
         self._share(item)
 
     def on_ended(self, digests: Sequence[bytes]) -> None:
-        """Look for newer elements of keys whose collection another node has just ended.
+        """Look for newer elements of keys that another node has just deleted, or sent hints for.
 
         This runs before the delete is acknowledged. So a quorum has the head once its client has the reply.
         """

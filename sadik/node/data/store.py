@@ -20,7 +20,7 @@ from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.batch_store import BatchStore
 from sadik.node.data.census import Census
-from sadik.node.data.items import HashedKey, Item, digest_in
+from sadik.node.data.items import HashedKey, Item, digest_in, key_bytes
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
 from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
@@ -42,7 +42,7 @@ class Store(BatchStore):
         proven: Every replica durably has every write below this stamp, and no older copy can arrive.
         census: Set while tombstones are purged without some absent members.
         on_removed: Gets the digests of removed records.
-        on_ended: Gets the digests of the keys whose collections a merge has ended.
+        on_ended: Gets the digests of the keys whose collections a merge has ended, or has perhaps revived.
         on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
     """
 
@@ -91,6 +91,11 @@ class Store(BatchStore):
             self.on_gap()
         if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
             self.on_ended(ended)
+
+    def note_hinted(self, names: Iterable[bytes]) -> None:
+        """Report the keys of hinted elements. A fallback never learns that their collection was deleted."""
+        if keys := {name[:end]: None for name in names if (end := key_bytes(name)) < len(name)}:
+            self.on_ended([digest_in(self.buckets.of(key), key) for key in keys])
 
     def merge_items(self, items: Sequence[Item]) -> bytearray:
         """Merge each (digest, name, set), and return the statuses. Raises like ``merge``."""

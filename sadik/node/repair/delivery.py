@@ -61,6 +61,9 @@ class RecordDelivery:
         if node != self._members.me:
             return await push_missed(self._peers, self._members.view, node, items)
         statuses = self._store.merge_items(items)
+        self._store.note_hinted(
+            item[1] for item, status in zip(items, statuses, strict=True) if status == replica.MERGED
+        )
         # A set that was known already may not be durable yet, and its hint is removed after this.
         await self._sync.secure(self._store.ticket_last)
         return bytes(0 if status <= replica.KNOWN else status for status in statuses)

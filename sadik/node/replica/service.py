@@ -108,6 +108,7 @@ class ReplicaService:
                 replies.append(reply)
             first = stop
         if handed_over:
+            self._store.note_hinted([batch.name(at) for at in range(batch.count) if status[at] == _MERGED])
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
         sync = self._sync
         if replies:

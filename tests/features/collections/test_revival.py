@@ -1,0 +1,25 @@
+"""An element that is newer than its key's delete shows, whichever of the two reaches the replicas first."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.network import in_virtual_time
+from tests.node.cluster import cluster
+
+
+@pytest.mark.parametrize(("add", "read"), [(b"HSET k %b x", b"HKEYS"), (b"SADD k %b", b"SMEMBERS")])
+@in_virtual_time
+async def test_a_fallbacks_element_arrives_after_the_delete(add, read):
+    async with cluster(4) as nodes:
+        primary, *_, fallback = nodes.preference(b"k")
+        near, far = nodes.connect(primary), nodes.connect(fallback)
+        await nodes.isolate(fallback)
+        await nodes.pass_s(3)
+        await far.call(b"SADIK.QUORUM", b"R", b"1", b"W", b"1")
+        for client, command in [(near, add % b"a"), (far, add % b"b"), (near, b"DEL k"), (far, add % b"c")]:
+            assert await client.call(*command.split()) == b":1\r\n"
+            await nodes.pass_s(1)
+        await nodes.heal()
+        await nodes.wait_until(nodes.no_hints)
+        assert await near.call(read, b"k") == b"*1\r\n$1\r\nc\r\n"
