@@ -108,7 +108,7 @@ EVENT_LOOP_FILES = (
     "node/rebalancing/copy_source.py",
     "node/rebalancing/copying.py",
     "node/rebalancing/moves.py",
-    "node/coordinator/coordinator.py",
+    "node/coordinator/request_batcher.py",
     "node/embedded.py",
     "node/joining.py",
     "node/node.py",

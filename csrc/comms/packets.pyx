@@ -13,7 +13,7 @@ cimport cython
 from buffers cimport PyBuffer_Release, acquire, require
 from sadik.kernels.native.batch cimport (
     APPEND_KIND, DELETE_KIND, FAILED_STATUS, GET_KIND, KEY_KIND, LOOK_KIND, MERGE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND,
-    SET_KIND, WRITE_BITS, Batch, has_text, make_batch, payload_of, takes_ttl,
+    CONTEXT_GET_KIND, SET_KIND, WRITE_BITS, Batch, has_text, make_batch, payload_of, takes_ttl,
 )
 from tuples cimport fields_of
 from version_set cimport load32, load64, store32, store64
@@ -423,7 +423,7 @@ cpdef tuple decode_operations(list packets):
             if takes_ttl(kinds[i]):
                 known = -1 <= times[base + i] <= TTL_MS_LIMIT
             else:
-                known = kinds[i] in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, SCORE_KIND) and times[base + i] == -1
+                known = kinds[i] in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, SCORE_KIND, CONTEXT_GET_KIND) and times[base + i] == -1
             known = known and (has_text(kinds[i]) or payloads[base + i] == payload_of(kinds[i]))
             if not known:
                 raise ProtocolError("a packet holds an operation that there is not")

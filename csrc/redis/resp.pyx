@@ -29,9 +29,11 @@ from resp_run cimport (
 )
 from resp_text cimport Text, is_word, next_word, short_number, span, to_int64
 from sadik.kernels.native.batch cimport (
-    ADD_KIND, CLAIM_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND, WRITE_BITS, Batch, has_text,
+    ADD_KIND, CLAIM_KIND, CONTEXT_PUT_KIND, GET_KIND, KEY_KIND, LOOK_KIND, MAKE_KIND, SCORE_KIND, SET_KIND, WRITE_BITS, Batch,
+    has_text,
 )
 from scores cimport to_score
+from version_set cimport store64
 
 import sys
 
@@ -84,6 +86,7 @@ cdef enum:
 
     IN_PLACE_MAX = 32           # arguments of a command that is parsed where it stands
     KEY_MAX = 65535
+    PUT_HEADER_BYTES = 9        # of the payload of a CONTEXT_PUT
     RECORD_NAME_BYTES = 65793  # the longest name of a record
     LINE_MAX = 65536           # bytes of a line before its end, as in Redis
     STRANGER_ELEMENTS_MAX = 10
@@ -154,7 +157,7 @@ cdef int add_fast(
 
     A command is not divided: it may go beyond `room`, the count of operations up to which the batch is filled."""
     cdef int64_t numbers[2]
-    cdef Py_ssize_t at, start, behind, step, value, key, name, payload, size = 0, operations = 0
+    cdef Py_ssize_t at, start, behind, step, value, key, name, payload, context, size = 0, operations = 0
     cdef unsigned char* out
     cdef int row, kind, element, first, each
     cdef bint is_number
@@ -169,6 +172,7 @@ cdef int add_fast(
     behind = start + 1 if FAST_ROWS[row].arguments else count
     is_number = kind == ADD_KIND or (kind == SET_KIND and value == SCORED)
     key = 0
+    context = PUT_HEADER_BYTES + length[2] if kind == CONTEXT_PUT_KIND else 0
     if element:
         if not 1 <= length[1] <= KEY_MAX:
             return NOT_FAST
@@ -183,7 +187,7 @@ cdef int add_fast(
         if value == SCORED and not to_score(item[at - 1], length[at - 1], &score):
             return NOT_FAST
         payload = 8 if is_number else length[at + value] if value else 0
-        size += (key + 1 if element else prefix_length + 2) + length[at] + payload
+        size += (key + 1 if element else prefix_length + 2) + length[at] + context + payload
         operations += each
         at += step
     if FAST_ROWS[row].reply == AS_RANGE:
@@ -204,7 +208,7 @@ cdef int add_fast(
     while at < behind:
         name = (key + 1 if element else prefix_length + 2) + length[at]
         payload = 8 if is_number else length[at + value] if value else 0
-        out = <unsigned char*>batch.reserve(name + payload + (16 if FAST_ROWS[row].reply == AS_RANGE else 0))
+        out = <unsigned char*>batch.reserve(name + context + payload + (16 if FAST_ROWS[row].reply == AS_RANGE else 0))
         if element:
             out = put_key(out, prefix, prefix_length, item[1], length[1])
             out[0] = <unsigned char>element
@@ -212,6 +216,11 @@ cdef int add_fast(
             out += 1 + length[at]
         else:
             out = put_key(out, prefix, prefix_length, item[at], length[at])
+        if context:
+            store64(out, length[2])
+            out[8] = value == 0
+            memcpy(out + PUT_HEADER_BYTES, item[2], length[2])
+            out += context
         if kind == ADD_KIND:
             memcpy(out, numbers, 8)
         elif is_number:
@@ -220,7 +229,7 @@ cdef int add_fast(
         elif payload:
             memcpy(out, item[at + value], payload)
         if each == 1:
-            batch.record(kind, name, payload, numbers[0] if kind == SET_KIND or kind == CLAIM_KIND else -1, first | row)
+            batch.record(kind, name, context + payload, numbers[0] if kind == SET_KIND or kind == CLAIM_KIND else -1, first | row)
         elif kind == ADD_KIND:
             batch.record(kind, name, payload, -1, first | row)
             batch.reserve(0)
@@ -806,7 +815,11 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
                 memcpy(&score, PyBytes_AS_STRING(payload), 8)
                 words.append(repr(score).encode())
             words.append(name[own if own else 3 + <Py_ssize_t>name[0]:])
-            if has_text(kind) and FAST_ROWS[row].value > 0:
+            if kind == CONTEXT_PUT_KIND:
+                payload = batch.payload(i)
+                cut = PUT_HEADER_BYTES + int.from_bytes(payload[:4], "little")
+                words += [payload[PUT_HEADER_BYTES:cut], payload[cut:]][: FAST_ROWS[row].arguments - 2]
+            elif has_text(kind) and FAST_ROWS[row].value > 0:
                 words.append(batch.payload(i + operations_of(row) - 1))
             elif kind == ADD_KIND:
                 # The variants of a command are given in one form.

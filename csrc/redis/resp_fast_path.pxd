@@ -9,9 +9,10 @@ cdef extern from *:
     """
     enum {
         AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE, AS_TTL, AS_PTTL, AS_EXPIRETIME, AS_PEXPIRETIME, AS_RANGE,
-        AS_SUM, AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE
+        AS_SUM, AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE, AS_SIBLINGS, AS_CONTEXT
     };
     enum { GETS = 0, SETS = 1, LOOKS = 4, DELETES = 5, ADDS = 9, CLAIMS = 17, APPENDS = 21, SCORES = 25 };
+    enum { CONTEXT_GETS = 32, CONTEXT_PUTS = 33 };
     enum { SET_ = 1, HASH_ = 2, SORTED_ = 3 };     /* of elements */
     typedef struct {
         const char* name;
@@ -66,13 +67,16 @@ cdef extern from *:
         {"zincrby", 7, 4, 2, SCORED, SCORES, AS_SCORE, 0, SORTED_},
         {"append", 6, 3, 1, 1, APPENDS, AS_NUMBER, 0, 0},
         {"setnx", 5, 3, 1, 1, CLAIMS, AS_COUNT, 0, 0},
+        {"sadik.get", 9, 2, 1, 0, CONTEXT_GETS, AS_SIBLINGS, 0, 0},
+        {"sadik.put", 9, 4, 1, 2, CONTEXT_PUTS, AS_CONTEXT, 0, 0},
+        {"sadik.del", 9, 3, 1, 0, CONTEXT_PUTS, AS_CONTEXT, 0, 0},
         /* The last row is that of SET with NX. */
         {"set", 3, 4, 1, 1, CLAIMS, AS_CLAIMED, 0, 0},
     };
     #define ROWS ((int)(sizeof FAST_ROWS / sizeof FAST_ROWS[0]))
     #define TTL_MS_MAX ((int64_t)1 << 48)
     """
-    const int AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE
+    const int AS_DONE, AS_VALUE, AS_VALUES, AS_COUNT, AS_DELETED, AS_LENGTH, AS_TYPE, AS_SIBLINGS, AS_CONTEXT
     const int AS_TTL, AS_PTTL, AS_EXPIRETIME, AS_PEXPIRETIME, AS_RANGE, AS_SUM, AS_ADDED, AS_FLAGS, AS_CLAIMED, AS_NUMBER, AS_SCORE
     const int ROWS
     const int SCORED

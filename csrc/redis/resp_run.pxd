@@ -6,15 +6,19 @@ from libc.string cimport memcpy
 from resp_fast_path cimport (
     AS_ADDED, AS_CLAIMED, AS_COUNT, AS_DELETED, AS_DONE, AS_EXPIRETIME, AS_FLAGS, AS_LENGTH, AS_NUMBER, AS_PEXPIRETIME, AS_PTTL, AS_RANGE,
     AS_SCORE, AS_SUM, AS_TTL, AS_TYPE, AS_VALUE, AS_VALUES, FAST_ROWS, ROWS, kind_of_operation, leading_of, operations_of,
+    AS_CONTEXT, AS_SIBLINGS,
 )
 from resp_text cimport Text
 from sadik.kernels.native.batch cimport (
-    ADD_KIND, APPEND_KIND, GET_KIND, KEY_KIND, LOOK_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND, SET_KIND, WRITE_BITS,
+    ADD_KIND, APPEND_KIND, CONTEXT_BIT, CONTEXT_GET_KIND, GET_KIND, KEY_KIND, LOOK_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND,
+    SET_KIND, WRITE_BITS,
 )
+from version_set cimport load16, load32, load64
 
 cdef enum:
     NO_REPLY = -1       # an operation was not done, so the kernel cannot reply
     OUT_OF_BOUNDS = -2
+    SIBLING_BYTES = 31  # the fields of a sibling in the answer of a CONTEXT_GET
 
 
 cdef struct Counts:
@@ -94,11 +98,36 @@ cdef inline Py_ssize_t text_reply(const char* text, Py_ssize_t length, unsigned 
 
 
 cdef inline Py_ssize_t value_reply(const Answers* batch, Py_ssize_t i, unsigned char* out) noexcept nogil:
-    if batch.status[i] == OK_STATUS:
+    if batch.status[i] == OK_STATUS and (batch.lengths[i] or not batch.kinds[i] & CONTEXT_BIT):
         return bulk_reply(batch.values + batch.starts[i], batch.lengths[i], out)
     if batch.resp3:
         return text_reply(b"_\r\n", 3, out)
     return text_reply(b"$-1\r\n", 5, out)
+
+
+cdef inline Py_ssize_t siblings_reply(Text answer, Py_ssize_t length, unsigned char* out) noexcept nogil:
+    """The reply of SADIK.GET: the context, and each sibling's value, timestamp and expiry."""
+    cdef Py_ssize_t at, size, total, _
+    cdef Text fields
+    if length < 4 or length < 4 + <Py_ssize_t>load16(answer):
+        return OUT_OF_BOUNDS
+    at = 4 + load16(answer)
+    total = number_reply(c'*', 2, out)
+    total += bulk_reply(answer + 4, at - 4, NULL if out == NULL else out + total)
+    total += number_reply(c'*', load16(answer + 2), NULL if out == NULL else out + total)
+    for _ in range(<Py_ssize_t>load16(answer + 2)):
+        if length - at < SIBLING_BYTES:
+            return OUT_OF_BOUNDS
+        fields = answer + at
+        size = load32(fields + 27)
+        at += SIBLING_BYTES + <Py_ssize_t>load16(fields + 25) + size
+        if at > length:
+            return OUT_OF_BOUNDS
+        total += number_reply(c'*', 3, NULL if out == NULL else out + total)
+        total += bulk_reply(answer + at - size, size, NULL if out == NULL else out + total)
+        total += number_reply(c':', load64(fields + 8) >> 16, NULL if out == NULL else out + total)
+        total += number_reply(c':', <int64_t>load64(fields + 16), NULL if out == NULL else out + total)
+    return total
 
 
 cdef inline Py_ssize_t line_reply(unsigned char mark, const Answers* batch, Py_ssize_t i, unsigned char* out) noexcept nogil:
@@ -165,10 +194,10 @@ cdef inline Py_ssize_t check_answers(const Answers* batch, int row, Py_ssize_t f
     for i in range(first, stop):
         wanted = kind_of_operation(row, i - first + skipped)
         if batch.kinds[i] != wanted or batch.status[i] > (
-            OK_STATUS if wanted in (SET_KIND, ADD_KIND, APPEND_KIND, SCORE_KIND) else NOTHING_STATUS
+            OK_STATUS if wanted in (SET_KIND, ADD_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT else NOTHING_STATUS
         ):
             return NO_REPLY
-        if batch.status[i] == OK_STATUS and wanted in (GET_KIND, LOOK_KIND, APPEND_KIND, SCORE_KIND) and (
+        if batch.status[i] == OK_STATUS and (wanted in (GET_KIND, LOOK_KIND, APPEND_KIND, SCORE_KIND) or wanted & CONTEXT_BIT) and (
             batch.starts[i] < 0 or not 0 <= batch.lengths[i] <= batch.available
             or batch.starts[i] > batch.available - batch.lengths[i] or (wanted == LOOK_KIND and batch.lengths[i] != 16)
         ):
@@ -201,8 +230,10 @@ cdef inline Py_ssize_t put_reply(
         for i in range(first, stop, 2):
             total += batch.status[i] != OK_STATUS
         return number_reply(c':', total, out)
-    if reply == AS_VALUE or reply == AS_SCORE or reply == AS_CLAIMED:
+    if reply == AS_VALUE or reply == AS_SCORE or reply == AS_CLAIMED or reply == AS_CONTEXT:
         return value_reply(batch, first, out)
+    if reply == AS_SIBLINGS:
+        return siblings_reply(batch.values + batch.starts[first], batch.lengths[first], out)
     if reply == AS_RANGE:
         return range_reply(batch, first, out)
     if reply == AS_VALUES:
@@ -267,6 +298,7 @@ cdef inline Py_ssize_t write_run(
     """Write the replies to a measured run, and update the statistics; returns the number of commands."""
     cdef Py_ssize_t behind, j, commands = 0
     cdef int row
+    cdef bint is_hit
     while i < stop:
         row = batch.commands[i] & 255
         behind = command_stop(batch, i, stop)
@@ -275,8 +307,11 @@ cdef inline Py_ssize_t write_run(
         if not FAST_ROWS[row].kind & WRITE_BITS:
             # A read of elements is one lookup of their key.
             for j in range(i, i + 1 if FAST_ROWS[row].element else behind):
-                counts.hits += batch.status[j] == OK_STATUS
-                counts.misses += batch.status[j] != OK_STATUS
+                is_hit = batch.status[j] == OK_STATUS and (
+                    batch.kinds[j] != CONTEXT_GET_KIND or load16(batch.values + batch.starts[j] + 2) != 0
+                )
+                counts.hits += is_hit
+                counts.misses += not is_hit
         commands += 1
         i = behind
     return commands

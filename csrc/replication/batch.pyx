@@ -23,7 +23,8 @@ from slots cimport slot_factor, slot_of
 GET, SET, MERGE, LOOK, DELETE = GET_KIND, SET_KIND, MERGE_KIND, LOOK_KIND, DELETE_KIND
 ADD, KEY, MAKE = ADD_KIND, KEY_KIND, MAKE_KIND
 CLAIM, APPEND, SCORE = CLAIM_KIND, APPEND_KIND, SCORE_KIND
-WRITES, UPDATES = WRITE_BITS, UPDATE_BIT
+CONTEXT_GET, CONTEXT_PUT = CONTEXT_GET_KIND, CONTEXT_PUT_KIND
+WRITES, UPDATES, CONTEXTS = WRITE_BITS, UPDATE_BIT, CONTEXT_BIT
 OK, NOTHING, AGAIN, LIMIT, CLOCK, FAILED = range(6)
 HERE, OTHER, END, STAND_IN, HERE_BLIND, ASKING = range(6)
 
@@ -165,10 +166,10 @@ cdef class Batch:
     def append(self, int kind, name, payload=b"", int64_t ttl_ms=-1):
         cdef Py_buffer name_view, payload_view
         cdef uint8_t* out
-        if kind not in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, ADD_KIND, MAKE_KIND) and not has_text(kind):
+        if kind not in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, ADD_KIND, MAKE_KIND, CONTEXT_GET_KIND) and not has_text(kind):
             raise ValueError(f"clients have no operation of kind {kind}")
-        if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET_KIND, CLAIM_KIND)):
-            raise ValueError(f"ttl_ms must be -1, or positive for a SET or CLAIM, not {ttl_ms}")
+        if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET_KIND, CLAIM_KIND, CONTEXT_PUT_KIND)):
+            raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
         if self.previous is not None:
             raise ValueError("the batch is linked: nothing can join it")
         self.check_filled()
@@ -245,6 +246,16 @@ cdef class Batch:
 
     def payload(self, Py_ssize_t index):
         return self.slice_of(self.payload_starts, self.payload_lengths, index)
+
+    def value(self, Py_ssize_t index):
+        self.check()
+        if not 0 <= index < self.count:
+            raise IndexError(f"there is no operation {index}")
+        cdef int64_t start = (<int64_t*>PyByteArray_AS_STRING(self.value_starts))[index]
+        cdef int64_t length = (<int64_t*>PyByteArray_AS_STRING(self.value_lengths))[index]
+        if start < 0 or length < 0 or start > len(self.values) - length:
+            raise ValueError("a slice lies outside of data")
+        return PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self.values) + start, length)
 
     def set(self, Py_ssize_t index):
         cdef const int64_t* offsets
@@ -374,6 +385,14 @@ cdef class Batch:
             if <unsigned char>PyByteArray_AS_STRING(self.places)[i] == place:
                 return True
         return False
+
+    cpdef bint has_contexts(self) except -1:
+        cdef const char* kinds = PyByteArray_AS_STRING(self.kinds)
+        cdef Py_ssize_t i
+        cdef char bits = 0
+        for i in range(min(self.count, len(self.kinds))):
+            bits |= kinds[i]
+        return bits & CONTEXT_BIT != 0
 
     cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1:
         cdef Py_ssize_t i

@@ -14,7 +14,7 @@ cimport cython
 from buffers cimport PyBuffer_Release, acquire, require
 from tuples cimport fields_of, named_tuple
 from record cimport FLAG_DEAD_
-from sadik.kernels.native.batch cimport AT_HERE, AT_HERE_BLIND, Batch
+from sadik.kernels.native.batch cimport AT_HERE, AT_HERE_BLIND, OK_STATUS, Batch
 from type_view cimport View, is_total, since_of, view_set
 from version_batch cimport IS_ABSENT, IS_ERROR, IS_STORED, Slot, Work, check_work, run
 from version_set cimport (
@@ -154,13 +154,15 @@ cdef uint64_t as_stamp(number, str name) except? 0:
 
 cpdef apply(
     Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=0xFFFFFFFF,
-    bint asks=False, stamp_earliest=0, series_earliest=0,
+    bint asks=False, stamp_earliest=0, series_earliest=0, run_context=None,
 ):
     require(batch, "batch")
     cdef Stored source = Stored()
     cdef Work work
     cdef Py_ssize_t i, sets_max = 0, values_max = 0
     cdef const char* wrong
+    cdef list answers = []
+    cdef bytes text
     source.open(stored, batch, &work)
     work.actor = as_stamp(actor, "actor")
     work.stamp_first = as_stamp(stamp_first, "stamp_first")
@@ -184,11 +186,13 @@ cpdef apply(
         PyByteArray_Resize(batch.values, values_max)
         work.sets = <uint8_t*>PyByteArray_AS_STRING(batch.sets)
         work.values = <uint8_t*>PyByteArray_AS_STRING(batch.values)
-        run(&work)
+        run(&work, run_context, answers)
         for i in range(work.count, batch.count):
             work.set_offsets[i + 1] = work.set_offsets[work.count]
         PyByteArray_Resize(batch.sets, work.set_offsets[work.count])
         PyByteArray_Resize(batch.values, work.values_used)
+        for i, text in answers:
+            batch.put_value(i, OK_STATUS, text, len(text))
         return work.stamp_last
     finally:
         PyMem_Free(work.slots)

@@ -1,4 +1,5 @@
-# The loop of the data path: reads and writes on encoded sets, in arrival order, without Python.
+# The loop of the data path: reads and writes on encoded sets, in arrival order. Only operations with a context call
+# back into Python.
 #
 # `check_work` checks each argument once, and computes the greatest size of the outputs. So `run` needs no further
 # checks or allocations. The file has over 600 lines, because all of its functions are inlined into that loop.
@@ -20,6 +21,7 @@ from version_set cimport (
     actor_of,
     ephemeral_of,
     expires_of,
+    flags_of,
     kind_of,
     load16,
     load64,
@@ -36,6 +38,7 @@ from version_walk cimport all_gone_at, due_after, fingerprint_of, first_expiry, 
 from sadik.kernels.native.batch cimport (
     ADD_KIND, AGAIN_STATUS, APPEND_KIND, AT_ASKING, AT_HERE, CLAIM_KIND, CLOCK_STATUS, DELETE_KIND, GET_KIND, KEY_KIND,
     LIMIT_STATUS, LOOK_KIND, MAKE_KIND, NOTHING_STATUS, OK_STATUS, SCORE_KIND, SET_KIND, UPDATE_BIT, WRITE_BITS, has_text,
+    CONTEXT_BIT, CONTEXT_GET_KIND, CONTEXT_PUT_KIND,
 )
 from record cimport FLAG_DEAD_
 from resp_text cimport to_int64
@@ -54,7 +57,7 @@ cdef enum:
     LOOK_BYTES = 16
     SET_ROOM = 38   # a header and a head
     SUM_BYTES = 40  # the longest text of a counter
-    APPENDED_MAX = 0x400000     # bytes of the sets that APPENDs may make before the rest of them run again
+    APPENDED_MAX = 0x400000     # bytes of the sets that APPENDs and puts may make before the rest of them run again
     NAMES = 2       # a batch writes as its actor, and as the ephemeral actor for values that expire
 
 
@@ -184,7 +187,10 @@ cdef inline const char* check_work(
                 sets_max[0] += count_total(slot)
                 continue
             slot.counts = False
-            if work.kinds[i] == APPEND_KIND:
+            if work.kinds[i] == CONTEXT_PUT_KIND:
+                # The text of a context is longer than the entries that it adds.
+                slot.entries_max += min(length // ENTRY_BYTES, <int64_t>LIMIT_ENTRIES)
+            if work.kinds[i] == APPEND_KIND or work.kinds[i] == CONTEXT_PUT_KIND:
                 slot.bytes_max += SET_ROOM + NAMES * ENTRY_BYTES + length
                 longest = max(longest, slot.bytes_max)
                 appended = min(appended + slot.bytes_max, APPENDED_MAX + longest)
@@ -214,7 +220,7 @@ cdef inline const char* check_work(
             slot.bytes_max = max(slot.bytes_max, SET_ROOM + (min(entries, LIMIT_ENTRIES) + NAMES) * ENTRY_BYTES + HEAD_PAYLOAD)
             slot.counts = False
             sets_max[0] += slot.bytes_max
-        elif work.kinds[i] != KEY_KIND:
+        elif work.kinds[i] != KEY_KIND and work.kinds[i] != CONTEXT_GET_KIND:
             return "clients have no operation of such a kind"
     sets_max[0] += appended
     if read_after_write:
@@ -523,12 +529,41 @@ cdef inline int write_one(Work* work, Py_ssize_t i, Set* source, const View* vie
     return replace_one(work, i, source, view)
 
 
+cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_readable, run_context, list answers) except -1:
+    """Run an operation with a context. Its answer waits in `answers`, because `values` must not move yet."""
+    cdef bytes text, made
+    cdef Set result
+    cdef Py_ssize_t at
+    cdef bint grows = work.kinds[i] == CONTEXT_PUT_KIND or work.previous[i] >= 0
+    if run_context is None or (grows and work.appended >= APPENDED_MAX):
+        return AGAIN_STATUS
+    outcome = run_context(i, (<const char*>source.base)[:source.length] if is_readable else None)
+    if outcome is None:
+        return AGAIN_STATUS
+    text, made = outcome
+    if work.kinds[i] == CONTEXT_PUT_KIND:
+        if len(made) > work.slots[i].bytes_max or open_checked(made, len(made), &result) != FAULT_NONE:
+            raise ValueError("a put has made no version set, or one with more than it has added")
+        memcpy(work.sets + work.set_offsets[i], <const char*>made, len(made))
+        work.set_offsets[i + 1] += len(made)
+        work.stamp_last = max(work.stamp_last, greatest_stamp(result.entries, result.entry_count))
+        work.due[i] = due_after(first_expiry(&result, -1), source, work.now_ms)
+        work.flags[i] = FLAG_DEAD_
+        for at in range(result.value_count):
+            if not flags_of(result.heads + at * HEAD_BYTES) & FLAG_TOMBSTONE:
+                work.flags[i] = 0
+    if grows:
+        work.appended += len(made) + len(text)
+    answers.append((i, text))
+    return OK_STATUS
+
+
 cdef inline bint is_made(const Work* work, Py_ssize_t i) noexcept nogil:
     """Whether a MAKE follows the KEY i."""
     return i + 1 < work.count and work.kinds[i + 1] == MAKE_KIND
 
 
-cdef inline int run(Work* work) except -1 nogil:
+cdef inline int run(Work* work, run_context, list answers) except -1:
     cdef Py_ssize_t i, origin, before
     cdef Set source
     cdef View view
@@ -567,7 +602,9 @@ cdef inline int run(Work* work) except -1 nogil:
             continue
         if is_blocked(work, i):
             status = AGAIN_STATUS
-        if status == OK_STATUS:
+        elif work.kinds[i] & CONTEXT_BIT:
+            status = call_back(work, i, &source, status == OK_STATUS, run_context, answers)
+        elif status == OK_STATUS:
             status = see(work, i, &source, &view)
         if work.kinds[i] == KEY_KIND:
             if status == OK_STATUS and not view.kind:
@@ -585,10 +622,10 @@ cdef inline int run(Work* work) except -1 nogil:
             work.key_token = load64(work.digests + 16 * i)
             work.key = view
         elif not work.kinds[i] & WRITE_BITS:
-            if status == OK_STATUS:
+            if status == OK_STATUS and work.kinds[i] != CONTEXT_GET_KIND:
                 status = read_one(work, i, &source, &view, &work.slots[origin] if origin >= 0 else NULL)
         else:
-            if status == OK_STATUS:
+            if status == OK_STATUS and work.kinds[i] != CONTEXT_PUT_KIND:
                 status = write_one(work, i, &source, &view)
             work.slots[i].origin = i if status == OK_STATUS else origin
             if status == OK_STATUS:

@@ -10,7 +10,7 @@ The bytes, little-endian, before they become url-safe base64 without padding (pi
 
     0     version, 1
     1     flags: bit 0, a hint follows; bit 1, a floor follows; others are refused
-    2     hint u64, only with bit 0: the replica that answered the read fastest (Dynamo 5)
+    2     hint u64, only with bit 0: the replica that coordinated the read (Dynamo 5)
     ...   floor u64, only with bit 1: every event with a stamp up to it is gone by a flush of the bucket
     ...   entries: actor u64, stamp u64; as many as there is room for
     -8    first 8 bytes of BLAKE3, keyed, over the address digest and everything before
@@ -21,6 +21,8 @@ floor at any coordinator.
 
 A floor whose 16 bits of logic are all 1 is no flush, and hides nothing. It says that all replicas have had
 the events up to it, and may have forgotten them.
+
+This module is compiled (``context.pxd``).
 """
 
 from __future__ import annotations
@@ -96,7 +98,7 @@ def encode_context(
         entries: Sorted by actor, as ``versions.context`` gives them.
         digest: The digest of bucket and key, 16 bytes.
         key: From ``context_key``.
-        hint: The replica that answered fastest, 0 <= hint < 2**64.
+        hint: The replica that coordinated the read, 0 <= hint < 2**64.
         floor: The bucket's truncation stamp, uint64.
     """
     if not (entries or floor):
@@ -188,7 +190,7 @@ def form_of(body: bytes) -> Form | None:
 
 
 def decode_hint(context: str | bytes) -> int | None:
-    """The replica that a context names as the fastest; None if it names none, or is damaged.
+    """The replica that a context names; None if it names none, or is damaged.
 
     The hint is only a preference, so the MAC is not checked.
     """

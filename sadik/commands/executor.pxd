@@ -45,7 +45,7 @@ cdef class Executor:
     cpdef submit(self, Pipeline pipeline)
     cpdef enqueue(self, Pipeline pipeline)
     cpdef resume(self, Pipeline pipeline)
-    @cython.locals(pipeline=Pipeline, loops=dict, elsewhere=dict, loop=TransactionLoop, router=Router)
+    @cython.locals(pipeline=Pipeline, loops=dict, elsewhere=dict, loop=TransactionLoop, router=Router, job=Job, stage=dict)
     cpdef flush(self)
     @cython.locals(job=Job)
     cdef dict _stage(self, Router router, Pipeline pipeline)

@@ -17,10 +17,11 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from sadik.commands import transactions, watching
+from sadik.commands import native, transactions, watching
 from sadik.commands.admission import Admission, note_outcome
 from sadik.commands.call import Call
 from sadik.commands.command import Command
+from sadik.commands.context_batches import ContextBatches
 from sadik.commands.entrance import Entrance
 from sadik.commands.error_replies import refusal, reply_of
 from sadik.commands.events import run_composed
@@ -146,6 +147,8 @@ class Executor:
             transactions.prepare(self._server, pipeline, job)
         elif len(job.arguments) > _JOBS_MAX:
             job.is_awaited = is_long(job)
+        elif job.options is not DEFAULT:
+            job.operation = native.operation_of(self._server, job)
         if job.is_blind:
             self._order_events(job)
         if job.reply is NOT_RUN:
@@ -154,7 +157,7 @@ class Executor:
     def _order_events(self, job: Job) -> None:
         """Send a blind write with events to its key's coordinator, so that the events have one order."""
         if job.writes and self._services.events.of_fast_writes:
-            job.need, job.context = COORDINATOR, None
+            job.need = COORDINATOR
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
         """Run a command without keys, and charge its reply. A spent budget closes the pipeline."""
@@ -252,9 +255,15 @@ class Executor:
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
         elsewhere: dict[NodeId, list[Run]] = {}
-        router = Router(self._server)
+        router, batches = Router(self._server), None
         for pipeline in queue:
-            for node, jobs in self._stage(router, pipeline).items():
+            stage = self._stage(router, pipeline)
+            job = pipeline.next_job() if stage else None
+            if job is not None and job.operation is not None:
+                batches = batches or ContextBatches(self._server, self.resume)
+                if batches.add(pipeline, stage):
+                    continue
+            for node, jobs in stage.items():
                 pipeline.open += 1
                 if node is None:
                     self._loop_of(pipeline, jobs, loops).runs.append((pipeline, jobs))
@@ -262,6 +271,8 @@ class Executor:
                     elsewhere[node].append((pipeline, jobs))
                 else:
                     elsewhere[node] = [(pipeline, jobs)]
+        if batches is not None:
+            batches.submit()
         if not elsewhere:
             for loop in loops.values():
                 loop.start()

@@ -309,9 +309,7 @@ class Forwarding:
             return False
         pipeline.refusers += (node,)
         keys = [job.written[0] for job, _ in writes]
-        if all(
-            services.routing.holder(pipeline.bucket, key, None, pipeline.refusers) == node for key in keys
-        ):
+        if all(services.routing.holder(pipeline.bucket, key, pipeline.refusers) == node for key in keys):
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
             # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.

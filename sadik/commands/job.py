@@ -22,6 +22,9 @@ JOBS_MAX: Final = 512
 REPLIES_BYTES: Final = 1 << 20
 """A pipeline pauses after this many bytes of replies, until the client has read them."""
 
+Operation = tuple[int, bytes, Callable[[bytes], Reply]]
+"""A kind and payload for a batch, and a function that turns the answer into a reply, or ``NOT_RUN``."""
+
 
 class Job:
     """The state of one command, from its admission to its reply.
@@ -31,7 +34,7 @@ class Job:
         keys: The keys in the order of their positions, repetitions included.
         written: The keys whose coordinators must run the command. For a read that is its first key.
         need: ``Command.need`` for these arguments.
-        context: The context of a write from HTTP, which names the replica that should take the write.
+        operation: A get or put that has not been in a batch yet (``context_batches.py``).
         reply: ``NOT_RUN`` until the command has ended.
         node: The node that the router has chosen; None for this node.
         is_awaited: The command runs in a task (``Command.awaited``).
@@ -62,7 +65,7 @@ class Job:
         self.keys = self.written = keys
         self.options = DEFAULT
         self.need = 0
-        self.context: bytes | None = None
+        self.operation: Operation | None = None
         self.writes = self.is_blind = self.is_awaited = self.is_interrupted = self.has_tried = False
         self.reply: Reply = NOT_RUN
         self.node: NodeId | None = None

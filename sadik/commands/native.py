@@ -4,6 +4,9 @@ A context names the versions that a read has seen. A write that brings it back r
 versions stay as siblings. The empty context covers nothing. A write answers with the context of the new
 state, or with null if siblings remain.
 
+Batches run most gets and puts (``node/coordinator/context_operations.py``). The handlers serve transactions,
+scripts and conditions, and whatever a batch leaves undone.
+
 In an exact bucket a write may have a condition. ``ONLY NEW`` asks for a key without a value, ``ONLY KNOWN``
 for a key with a value, and ``ONLY UNCHANGED`` for exactly the state that the context has seen.
 """
@@ -22,6 +25,8 @@ from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.datatypes.strings import always_blind
 from sadik.commands.error_replies import refusal
+from sadik.commands.job import Job, Operation
+from sadik.commands.services import Services
 from sadik.commands.values import OK, Failure, Reply
 from sadik.comms.messages import Packed, decoded, encode
 from sadik.errors import InvalidRequest, Misrouted
@@ -31,12 +36,11 @@ from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import ANY, Condition, failed, version_of
 from sadik.ids import stamp_ms
+from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.node.buckets.quorum_names import Quorum
-from sadik.node.coordinator.writes import (
-    add_version,
-    covered_by,
-)
+from sadik.node.coordinator.context_operations import decode_siblings
+from sadik.node.coordinator.writes import encode_put
 from sadik.node.quorums.options import DEFAULT, RequestOptions, parse_options
 
 _QUORUMS: Final = frozenset({"r", "w", "pr", "pw"})
@@ -72,6 +76,25 @@ def _options_of_get(arguments: list[bytes]) -> RequestOptions:
     return _options(0, _READ_OPTIONS, [word for word in arguments[2:] if word.upper() != _RESOLVE])
 
 
+def operation_of(server: Services, job: Job) -> Operation | None:
+    """Return the operation of a get or put, unless its arguments need the handler."""
+    handler, words = job.command.handler, job.arguments
+    if handler not in (get, put, delete) or not words[1]:
+        return None
+    if not {_RESOLVE, b"ONLY"}.isdisjoint(map(option_word, words[-job.command.arity :])):
+        return None
+    if handler is get:
+        return columns.CONTEXT_GET, b"", lambda answer: _siblings_reply(*decode_siblings(answer))
+    value = words[3] if handler is put else None
+    if len(words[2]) + len(value or b"") > server.value_bytes_max:
+        return None
+    return columns.CONTEXT_PUT, encode_put(words[2], value), lambda context: context or None
+
+
+def _siblings_reply(siblings: list[versions.Value], context: bytes) -> list[Reply]:
+    return [context, [[value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in siblings]]
+
+
 def get(call: Call) -> Reply:
     """SADIK.GET key [R n] [PR n] [TIMEOUT_MS n] [RESOLVE]: a key's context and siblings.
 
@@ -81,10 +104,7 @@ def get(call: Call) -> Reply:
     result of the bucket's resolver: a value, an error, or null if the first value stands for the key.
     """
     record = call.record
-    values: Reply = [
-        [value.payload, stamp_ms(value.stamp), value.expires_at_ms] for value in record.siblings()
-    ]
-    reply: list[Reply] = [call.server.node.contexts.encode(record), values]
+    reply = _siblings_reply(record.siblings(), call.server.node.contexts.encode(record))
     if len(call.arguments) > 2 and _RESOLVE in map(bytes.upper, call.arguments[2:]):
         try:
             reply.append(call.transaction.resolved(record))
@@ -101,7 +121,7 @@ def put(call: Call) -> Reply:
     """
     check_value_bytes(call.server, len(call.arguments[3]))
     _check_condition(call, call.arguments[4:])
-    return _write(call, call.arguments[3], b"", _covers(call))
+    return _write(call, call.arguments[3], b"", call.arguments[2])
 
 
 def delete(call: Call) -> Reply:
@@ -114,7 +134,7 @@ def delete(call: Call) -> Reply:
     """
     record = call.record
     if _check_condition(call, call.arguments[3:]) or not record.kind:
-        return _write(call, None, b"", _covers(call))
+        return _write(call, None, b"", call.arguments[2])
     call.transaction.is_blind = False
     collection = call.members_of(record.key, record.kind)
     if collection is not None and list(_covers(call)) != [(record.kind, collection.fingerprint)]:
@@ -123,13 +143,11 @@ def delete(call: Call) -> Reply:
     return call.server.node.contexts.encode(record)
 
 
-def _write(
-    call: Call, payload: bytes | None, metadata: bytes, covers: versions.Entries | None
-) -> bytes | None:
+def _write(call: Call, payload: bytes | None, metadata: bytes, context: bytes | None) -> bytes | None:
     """Store a value or a delete. Returns the new context, or None if other live values remain."""
     ttl_ms = call.options.ttl_ms
     when = default_expiry_ms(call) if ttl_ms is None else call.now_ms + ttl_ms
-    return add_version(call.server.node.contexts, call.record, covers, payload, metadata, when)
+    return call.server.node.contexts.write(call.record, context, payload, metadata, when)
 
 
 def write(call: Call) -> Reply:
@@ -140,8 +158,7 @@ def write(call: Call) -> Reply:
         if not has_versions:
             raise Misrouted("the node does not know of the exact bucket yet; nothing was done")
         request.condition.check(record)
-    covers = covered_by(call.server.node.contexts, request.context, record)
-    context = _write(call, request.payload, request.metadata, covers)
+    context = _write(call, request.payload, request.metadata, request.context)
     return encode(WriteReply(context, version_of(record) if has_versions and context is not None else b""))
 
 

@@ -188,9 +188,7 @@ class Router:
             need = _COORDINATOR
         node = self._route(bucket, key, need, job.options, pipeline.is_sent)
         if pipeline.refusers and need == _REPLICA and not replication.is_linearizable:
-            node = self._services.routing.holder(bucket.name, key, job.context, pipeline.refusers)
-        elif job.context and not replication.is_linearizable:
-            node = self._services.routing.holder(bucket.name, key, job.context)
+            node = self._services.routing.holder(bucket.name, key, pipeline.refusers)
         return node
 
 

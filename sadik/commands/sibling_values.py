@@ -1,7 +1,7 @@
 """Values with their siblings, contexts and metadata, as HTTP reads and writes them.
 
-A write is the command SADIK.WRITE. A read is a handler that stays on this node, so it can return any object.
-Both run on a transaction like all other commands.
+Both are operations of a batch (``context_batches.py``). If they need a handler, a write is the command
+SADIK.WRITE, and a read is a function that stays on this node, so it can return any object.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from sadik.commands import native
 from sadik.commands.admission import job_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
-from sadik.commands.job import Job
+from sadik.commands.job import Job, Operation
 from sadik.commands.keyspace.dumps import ENTRIES
 from sadik.commands.services import Services
 from sadik.commands.session import Session
-from sadik.commands.values import Failure, Reply, Special
-from sadik.comms.messages import decoded
+from sadik.commands.values import NOT_RUN, Failure, Reply, Special
+from sadik.comms.messages import decoded, encode
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import Condition, version_of
 from sadik.features.transactions.interface import THIS_NODE
+from sadik.kernels import batch as columns
 from sadik.kernels import digest, versions
-from sadik.node.coordinator.writes import (
-    check_payload,
-)
+from sadik.node.coordinator.context_operations import decode_siblings
+from sadik.node.coordinator.writes import check_payload, encode_put
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import RequestOptions
 
@@ -48,6 +48,16 @@ class _ReadResult(Special):
     """Carries any Python object from a read handler, in place of a reply."""
 
     __slots__ = ()
+
+
+def _read_result(answer: bytes) -> Reply:
+    siblings, context = decode_siblings(answer)
+    # Only the handler computes the version of a counter.
+    return NOT_RUN if siblings and siblings[0].kind else _ReadResult(ReadOutcome(siblings, context))
+
+
+def _write_reply(context: bytes) -> bytes:
+    return encode(WriteReply(context or None, b""))
 
 
 _LOOK = Command(
@@ -82,11 +92,17 @@ class SiblingValues:
         return bool(reply[0]), reply[1:]
 
     async def look(
-        self, bucket: bytes, keys: Sequence[bytes], options: RequestOptions, handler: Callable[[Call], T]
+        self,
+        bucket: bytes,
+        keys: Sequence[bytes],
+        options: RequestOptions,
+        handler: Callable[[Call], T],
+        operation: Operation | None = None,
     ) -> T:
         """The result of a function that reads some keys. The function may run several times."""
         job = Job(_LOOK, [], list(keys))
         job.options, job.need, job.written = options, THIS_NODE, job.keys[:1]
+        job.operation = operation
         job.handler = lambda call: _ReadResult(handler(call))
         reply = await self._run(bucket, job)
         if isinstance(reply, Failure):
@@ -110,7 +126,9 @@ class SiblingValues:
             version = version_of(record) if has_version else b""
             return ReadOutcome(record.siblings(), call.server.node.contexts.encode(record), version)
 
-        return await self.look(bucket, [key], options, read)
+        # This raises the error of a key that is too long.
+        digest.address_name(bucket, key)
+        return await self.look(bucket, [key], options, read, (columns.CONTEXT_GET, b"", _read_result))
 
     async def write(
         self,
@@ -138,7 +156,8 @@ class SiblingValues:
         quorums, times = (options.w, options.pw), (options.timeout_ms or 0, options.ttl_ms)
         request = WriteRequest(bucket, key, payload, context, metadata, *quorums, *times, 0, condition)
         job = job_of(Session.of_http(bucket), native.WRITE, native.words_of_write(request))
-        job.context = context
+        if condition is None:
+            job.operation = columns.CONTEXT_PUT, encode_put(context or b"", payload, metadata), _write_reply
         return decoded(native.write_reply_or_raise(await self._run(bucket, job)), WriteReply)
 
     async def delete(

@@ -27,7 +27,7 @@ _DATA: Final = DATA
 _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
 _GOSSIP: Final = frozenset((Kind.GOSSIP, Kind.GOSSIP | REPLY))
 """These may overtake a view, because their news could also come by way of a third node."""
-_ANSWERED: Final = Kind.SETS, Kind.READS, Kind.FORWARD, Kind.NEWS, Kind.CALLS
+_ANSWERED: Final = Kind.SETS, Kind.READS, Kind.FORWARD, Kind.FORWARD_QUORUMS, Kind.NEWS, Kind.CALLS
 """The requests of the data path. A node that is well answers each at once."""
 _IS_ANSWERED: Final = tuple([kind in _ANSWERED for kind in range(256)])
 

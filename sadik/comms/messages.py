@@ -75,9 +75,12 @@ class Kind(IntEnum):
     EXACT = 24
     """Any message between the replicas of an exact bucket (``features/consistent/messages.py``)."""
 
+    FORWARD_QUORUMS = 25
+    """A FORWARD behind its request's quorums (``RequestOptions.packed``). The reply is that of FORWARD."""
+
     # Kind 32 is retired, and must not be reused.
     WRITE = 33
-    """One write with context, from ``put`` or ``delete`` (``node/coordinator/writes.py``)."""
+    """One write with context, from ``put`` or ``delete`` (``node/coordinator/older_nodes.py``)."""
     SCAN = 34
     COUNT = 35
     EXPLAIN = 36

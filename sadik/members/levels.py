@@ -22,7 +22,9 @@ HOMES: Final = 10
 """Buckets may have the property ``home``."""
 ABSENCES: Final = 10
 """Tombstones are purged, and buckets changed, without the members that are down."""
-LEVEL: Final = 10
+CONTEXT_OPERATIONS: Final = 11
+"""Forwarded batches may have operations with a context, and quorums of their own."""
+LEVEL: Final = 11
 """The level of this version."""
 
 _PREFIX: Final = "level:"

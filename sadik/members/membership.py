@@ -321,6 +321,10 @@ class Membership:
         """Gossip a further table. Call ``local_change`` after each change of it."""
         self._gossip.add(table)
 
+    def links_have_level(self, level: int) -> bool:
+        """Return True if all linked members are known to have a feature level."""
+        return all((self._levels.of(node, run.actor) or 0) >= level for node, run in self._links.items())
+
     def has_level(self, level: int) -> bool:
         """Return True if all members are known to have a feature level."""
         return not self._below(level, self.present())

@@ -30,11 +30,14 @@ from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.cluster_state import ClusterState
 from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.context_operations import ContextOperations
 from sadik.node.coordinator.contexts import Contexts
 from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.forwards import ForwardService
+from sadik.node.coordinator.older_nodes import OlderNodes
 from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.request_batcher import RequestBatcher
 from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
@@ -237,8 +240,13 @@ class Node:
             instruments=self.instruments,
         )
         self.barrier = Barrier(peers, hints, lambda: batches.quorums.flying)
-        data_path = batches, self.routing, store, self.fallback, self.contexts, peers
-        self.coordinator = Coordinator(*data_path, self.barrier, self.readiness, config.limits)
+        store.run_context = ContextOperations(store, self.contexts, config.limits).run
+        batches.may_forward_contexts = lambda: members.links_have_level(levels.CONTEXT_OPERATIONS)
+        older = OlderNodes(batches, self.routing, self.buckets, peers)
+        requests = RequestBatcher(batches, store, self.readiness, older)
+        older.serve(requests.add)
+        self.barrier.track(lambda: requests.pending)
+        self.coordinator = Coordinator(requests, self.routing, config.limits)
         self.get, self.put, self.delete = self.coordinator.get, self.coordinator.put, self.coordinator.delete
 
     def _build_repair(self) -> None:
@@ -388,7 +396,6 @@ class Node:
         self.members.subscribe(self._on_view)
         self.peers.watch(lambda peer: None, self.batches.on_link_down)
         self.barrier.serve_probes()
-        self.coordinator.serve_writes()
 
     def _check_disk(self) -> None:
         """Take up the stored layout, and record whether the disk may lack acknowledged writes."""

@@ -37,6 +37,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
 from sadik.node.coordinator.relays import Passed, RelayRequest
+from sadik.node.coordinator.writes import decode_put
 from sadik.node.rebalancing.copy_messages import decode_page, decode_request
 from sadik.node.repair.exchange_messages import decode_question, unpack
 from sadik.sim.history import FaultKind
@@ -67,6 +68,8 @@ _OPERATIONS: Final = {
     columns.CLAIM: "CLAIM",
     columns.APPEND: "APPEND",
     columns.SCORE: "SCORE",
+    columns.CONTEXT_GET: "SADIK.GET",
+    columns.CONTEXT_PUT: "SADIK.PUT",
 }
 
 
@@ -199,8 +202,9 @@ class Captions:
                 return f"{told}, from {self._names.node(passed.origin)}", named
             case Kind.READS:
                 return self._describe_reads(payload)
-            case Kind.FORWARD:
-                keys, words = zip(*self._describe_operations(payload), strict=True)
+            case Kind.FORWARD | Kind.FORWARD_QUORUMS:
+                packet = payload if kind == Kind.FORWARD else payload[4:]
+                keys, words = zip(*self._describe_operations(packet), strict=True)
                 return f"FORWARD {', '.join(words)}", list(keys)
             case Kind.CALLS:
                 clients = msgspec.msgpack.decode(payload, type=CallsRequest).clients
@@ -275,7 +279,11 @@ class Captions:
             value = f" {text(batch.payload(index))}" if kind == columns.SET or kind & columns.UPDATES else ""
             if kind == columns.ADD:
                 value = f" {int.from_bytes(batch.payload(index), 'little', signed=True)}"
-            yield text(key), f"{_OPERATIONS[kind]} {text(key)}{value}"
+            name = _OPERATIONS[kind]
+            if kind == columns.CONTEXT_PUT:
+                written = decode_put(batch.payload(index))[1]
+                name, value = ("SADIK.DEL", "") if written is None else (name, f" {text(written)}")
+            yield text(key), f"{name} {text(key)}{value}"
 
 
 def text(raw: bytes) -> str:

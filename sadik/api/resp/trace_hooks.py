@@ -20,6 +20,7 @@ from sadik.commands.job import Job, Pipeline
 from sadik.commands.values import NOT_RUN, Failure, NoArray, Reply, Status, size_of, unwrapped
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
+from sadik.node.coordinator.context_operations import decode_siblings
 
 _OPERATIONS: Final = {
     **dict.fromkeys(("set", "setex", "psetex", "mset"), "set"),
@@ -101,6 +102,8 @@ def _requests_of_runs(
                 for i in range(start, behind)
                 if kinds[i] == columns.GET
             ]
+            if kinds[start] == columns.CONTEXT_GET and status[start] == columns.OK:
+                found = [len(newest.payload) for newest in decode_siblings(batch.value(start))[0][:1]]
             command = table.COMMANDS[words[0].lower()]
             yield from _requests(arrived_ns, client, bucket, command, words, found)
 

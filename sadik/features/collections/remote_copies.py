@@ -87,7 +87,7 @@ class RemoteCopies:
         self.compared: set[CollectionRef] = set()
         self.sets: dict[bytes, bytes] = {}
         self.collections: dict[bytes, kernel.CollectionIndex] = {}
-        self.facts: dict[bytes, NodeId | tuple[int, bool]] = {}
+        self.facts: dict[bytes, tuple[int, bool]] = {}
         self.failed: dict[bytes | CollectionRef, SadikError] = {}
         self.late: SadikError | None = None
         self.refused: dict[bytes, SadikError] = {}

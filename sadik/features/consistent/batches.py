@@ -83,15 +83,17 @@ def leave_to_handlers(flight: Flight, span: BatchSpan) -> None:
     """Take those commands of clients out of a batch that only a handler gets right in an exact bucket.
 
     A batch keeps no order between keys, so it takes no pipeline with a write (``commands/ordering.py``). And
-    it would count a time to live by the clock of the client's node.
+    it would count a time to live by the clock of the client's node. A put needs the leader's timestamps.
     """
     batch = flight.batch
     # The first operation of a command has the number of its operations, and its row in the lowest byte.
     commands = memoryview(batch.commands).cast("i")
     if batch.writes and flight.options is not ANY_ORDER:
         for first, stop in pairwise([0, *flight.stops]):
-            is_pipeline = span.first <= first < span.stop and 0 < commands[first] >> 8 < stop - first
-            if is_pipeline and batch.kinds[first:stop].translate(None, _READS):
+            writes = (
+                batch.kinds[first:stop].translate(None, _READS) if span.first <= first < span.stop else b""
+            )
+            if writes and (0 < commands[first] >> 8 < stop - first or columns.CONTEXT_PUT in writes):
                 batch.places[first:stop] = bytes((columns.END,)) * (stop - first)
                 batch.status[first:stop] = bytes((columns.AGAIN,)) * (stop - first)
     if columns.LOOK in batch.kinds:
@@ -198,7 +200,10 @@ class ExactBatches:
         if stored.taken < part.count:
             refusals.leave(part, stored.taken)
         stamp = term.stamp_above(0)
-        stamp = replica.apply(part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max)
+        gets = partial(store.run_context, None, part, now_ms)
+        stamp = replica.apply(
+            part, stored, term.actor, stamp, STAMP_LIMIT, now_ms, self._value_bytes_max, run_context=gets
+        )
         if stamp:
             try:
                 if store.memory.is_full or term in store.memory.full_terms:

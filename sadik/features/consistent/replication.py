@@ -359,6 +359,6 @@ def _make_copy(transaction: Transaction, record: Record) -> None:
     record.begin_with(copies.sets.get(record.digest, b""))
     if record.owner is not None:
         record.now_ms = record.owner.now_ms
-    elif isinstance(facts := copies.facts.get(record.digest), tuple):
+    elif facts := copies.facts.get(record.digest):
         record.now_ms, exists = facts
         transaction.trust(record, exists)

@@ -163,8 +163,6 @@ class QuorumReplication:
             record.is_foreign = view.me not in primaries[view.partition_of(record.digest)].tolist()
         if record.is_foreign:
             self._fallback.adopt(record)
-            fastest = transaction.copies.facts.get(record.digest)
-            record.fastest = NodeId(fastest) if isinstance(fastest, str) else None
 
     def mark(self, record: Record) -> str:
         if not record.is_foreign:
@@ -261,7 +259,6 @@ class QuorumReplication:
         # A replica stops its answer at the read limit. A second question on fewer records may succeed.
         asks_again = bool(flight.theirs) and len(batch.errors) < batch.count
         asks_again &= self._batches.now_ns() < deadline_ns
-        fastest = {i: node for node, index in flight.answered[:1] for i in memoryview(index).cast("i")}
         own = []
         for i, record in enumerate(records):
             if i in batch.errors and not asks_again:
@@ -269,8 +266,6 @@ class QuorumReplication:
             if i in batch.errors or batch.places[i] == columns.END:
                 continue
             copies.asked.add(record.digest)
-            if i in fastest and batch.places[i] != columns.HERE:
-                copies.facts[record.digest] = fastest[i]
             if i in news:
                 copies.sets[record.digest] = merged = versions.merge(
                     copies.sets.get(record.digest, b""), news[i]

@@ -15,6 +15,9 @@ cdef enum:
     CLAIM_KIND = 17     # a SET where there is no value
     APPEND_KIND = 21
     SCORE_KIND = 25     # adds a decimal number, as text, to the score of a member
+    CONTEXT_GET_KIND = 32
+    CONTEXT_PUT_KIND = 33
+    CONTEXT_BIT = 32
     WRITE_BITS = 3
     UPDATE_BIT = 16
 
@@ -39,12 +42,12 @@ cdef enum:
 
 cdef inline bint has_text(int kind) noexcept nogil:
     """Whether the payload of an operation may have any length."""
-    return kind == SET_KIND or kind == CLAIM_KIND or kind == APPEND_KIND or kind == SCORE_KIND
+    return kind in (SET_KIND, CLAIM_KIND, APPEND_KIND, SCORE_KIND, CONTEXT_PUT_KIND)
 
 
 cdef inline bint takes_ttl(int kind) noexcept nogil:
     """Whether an operation may begin a key, which then gets a time to live."""
-    return kind == SET_KIND or kind == MAKE_KIND or kind == ADD_KIND or kind == CLAIM_KIND or kind == APPEND_KIND
+    return kind in (SET_KIND, MAKE_KIND, ADD_KIND, CLAIM_KIND, APPEND_KIND, CONTEXT_PUT_KIND)
 
 
 cdef inline int payload_of(int kind) noexcept nogil:
@@ -67,6 +70,7 @@ cdef class Batch:
     cpdef link(self)
     cpdef list buckets(self)
     cpdef bint has_place(self, unsigned char place) except -1
+    cpdef bint has_contexts(self) except -1
     cpdef bint has_due(self, int64_t first_ms, int64_t last_ms) except -1
     cpdef set_bucket(
         self, Py_ssize_t first, Py_ssize_t stop, uint32_t space, uint64_t floor, bint newest_only=*, int64_t ttl_ms=*

@@ -7,7 +7,7 @@ from sadik.kernels.native.batch cimport Batch
 
 cpdef apply(
     Batch batch, stored, actor, stamp_first, stamp_limit, int64_t now_ms, uint32_t value_bytes_max=*,
-    bint asks=*, stamp_earliest=*, series_earliest=*,
+    bint asks=*, stamp_earliest=*, series_earliest=*, run_context=*,
 )
 cpdef look(Batch batch, stored)
 cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stored, stored_offsets)

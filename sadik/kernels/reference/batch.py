@@ -17,9 +17,9 @@ from sadik.errors import SadikError
 from sadik.kernels.buffers import Buffer
 
 __all__ = [
-    "ADD", "AGAIN", "APPEND", "ASKING", "CLAIM", "CLOCK", "DELETE", "END", "FAILED", "GET", "HERE",
-    "HERE_BLIND", "KEY", "LIMIT", "LOOK", "MAKE", "MERGE", "NOTHING", "OK", "OTHER", "SCORE", "SET",
-    "STAND_IN", "UPDATES", "WRITES", "Batch",
+    "ADD", "AGAIN", "APPEND", "ASKING", "CLAIM", "CLOCK", "CONTEXTS", "CONTEXT_GET", "CONTEXT_PUT", "DELETE",
+    "END", "FAILED", "GET", "HERE", "HERE_BLIND", "KEY", "LIMIT", "LOOK", "MAKE", "MERGE", "NOTHING", "OK",
+    "OTHER", "SCORE", "SET", "STAND_IN", "UPDATES", "WRITES", "Batch",
 ]  # fmt: skip
 
 
@@ -53,10 +53,26 @@ SCORE: Final = 25
 """Add to the score of a member of a sorted set. The payload is a decimal number of up to 15 digits, and the
 answer is the text of the new score.
 """
-OF_CLIENTS = (GET, SET, LOOK, DELETE, ADD, KEY, MAKE, CLAIM, APPEND, SCORE)
-WITH_TEXT = (SET, CLAIM, APPEND, SCORE)
+CONTEXT_GET: Final = 32
+"""Read a key's siblings and their context. The answer is, little-endian::
+
+    context length u16, siblings u16, context
+    for each sibling, newest first:
+        actor u64, stamp u64, expiry i64, kind u8, metadata length u16, value length u32, metadata, value
+"""
+CONTEXT_PUT: Final = 33
+"""Replace the versions that a context covers by a value or a tombstone. The payload is, little-endian::
+
+    context length u32, metadata length u32, 1 for a tombstone u8, context, metadata, value
+
+The answer is the new context. It is empty if siblings remain.
+"""
+CONTEXTS: Final = 32
+"""The bit of CONTEXT_GET and CONTEXT_PUT."""
+OF_CLIENTS = (GET, SET, LOOK, DELETE, ADD, KEY, MAKE, CLAIM, APPEND, SCORE, CONTEXT_GET, CONTEXT_PUT)
+WITH_TEXT = (SET, CLAIM, APPEND, SCORE, CONTEXT_PUT)
 """The kinds whose payloads may have any length."""
-WITH_TTL = (SET, MAKE, ADD, CLAIM, APPEND)
+WITH_TTL = (SET, MAKE, ADD, CLAIM, APPEND, CONTEXT_PUT)
 """The kinds that may create a key, which then gets a time to live."""
 PAYLOADS = {ADD: 8, MAKE: 1}
 """Bytes of the payload of operations without a text, where they have one."""
@@ -170,7 +186,8 @@ class Batch:
             they find that a collection is back whose elements a tombstone had hidden.
         values, value_starts, value_lengths: The results of reads; starts and lengths are int64.
         spans: (first, stop, bucket) for each range of operations in one bucket.
-        errors: The error of each operation with the status FAILED.
+        errors: The error of each operation with the status FAILED. An operation with a context may have
+            one with AGAIN, too, for clients that have no command handlers to fall back on.
 
     Callers may assign only ``spans`` and ``errors``.
     """
@@ -202,12 +219,12 @@ class Batch:
 
         Raises:
             ValueError: A MERGE, a payload that does not fit the kind, a ``ttl_ms`` that is neither -1 nor a
-                positive one of a SET or CLAIM, or a batch that is linked.
+                positive one of a SET, CLAIM or CONTEXT_PUT, or a batch that is linked.
         """
         if kind not in OF_CLIENTS:
             raise ValueError(f"clients have no operation of kind {kind}")
-        if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET, CLAIM)):
-            raise ValueError(f"ttl_ms must be -1, or positive for a SET or CLAIM, not {ttl_ms}")
+        if ttl_ms != -1 and (ttl_ms < 1 or kind not in (SET, CLAIM, CONTEXT_PUT)):
+            raise ValueError(f"ttl_ms must be -1, or positive for a SET, CLAIM or CONTEXT_PUT, not {ttl_ms}")
         if self._linked:
             raise ValueError("the batch is linked: nothing can join it")
         name, payload = bytes(memoryview(name)), bytes(memoryview(payload))
@@ -272,17 +289,22 @@ class Batch:
         return bytes(self.digests[16 * index : 16 * index + 16])
 
     def name(self, index: int) -> bytes:
-        return self._slice(self.name_starts, self.name_lengths, index)
+        return self._slice(self.data, self.name_starts, self.name_lengths, index)
 
     def payload(self, index: int) -> bytes:
-        return self._slice(self.payload_starts, self.payload_lengths, index)
+        return self._slice(self.data, self.payload_starts, self.payload_lengths, index)
 
-    def _slice(self, starts: bytearray, lengths: bytearray, index: int) -> bytes:
+    def value(self, index: int) -> bytes:
+        """The answer of an operation."""
+        self._check()
+        return self._slice(self.values, self.value_starts, self.value_lengths, index)
+
+    def _slice(self, data: bytes | bytearray, starts: bytearray, lengths: bytearray, index: int) -> bytes:
         self._check_index(index)
         start, length = item(starts, "q", index), item(lengths, "q", index)
-        if start < 0 or length < 0 or start + length > len(self.data):
+        if start < 0 or length < 0 or start + length > len(data):
             raise ValueError("a slice lies outside of data")
-        return bytes(self.data[start : start + length])
+        return bytes(data[start : start + length])
 
     def set(self, index: int) -> bytes:
         """The set that an operation has made, ``b""`` for none."""
@@ -371,6 +393,10 @@ class Batch:
     def has_place(self, place: int) -> bool:
         """Whether some operation has this value in the column ``places``."""
         return place in self.places[: self.count]
+
+    def has_contexts(self) -> bool:
+        """Return True if the batch has a CONTEXT_GET or CONTEXT_PUT."""
+        return any(kind & CONTEXTS for kind in self.kinds[: self.count])
 
     def has_due(self, first_ms: int, last_ms: int) -> bool:
         """Whether the column ``due`` has a time in this range, which includes both ends."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Callable
 from fractions import Fraction
 from operator import index
 from typing import Final, NamedTuple, TypeAlias
@@ -187,6 +188,7 @@ def apply(
     asks: bool = False,
     stamp_earliest: int = 0,
     series_earliest: int = 0,
+    run_context: Callable[[int, bytes | None], tuple[bytes, bytes] | None] | None = None,
 ) -> int:
     """Run a batch's reads and writes on version sets in arrival order: the one loop of the data path.
 
@@ -217,6 +219,9 @@ def apply(
         stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
             on that is above all it knows, its floor, and the expiry of a counter or collection.
         series_earliest: The ``earliest`` of ``typed.increment`` for an ADD.
+        run_context: Runs a CONTEXT_GET or CONTEXT_PUT, given its index and its key's set (None if that is
+            unreadable). It returns the answer and a put's new set, or None for AGAIN, and must not change the
+            columns. Puts, and gets behind a write of their key, share the 4 MiB of the APPENDs.
     Returns:
         The greatest stamp minted, 0 when none was: the clock must not fall behind it.
     Raises:
@@ -242,6 +247,7 @@ def apply(
     # Two digest bytes of each key with an operation that runs again. Its later operations do so, too.
     blocked: set[bytes] = set()
     asking: set[int] = set()
+    answers: dict[int, bytes] = {}
     replaced = {item(batch.previous, "i", i) for i in range(len(held)) if batch.kinds[i] == SET}
     for i, payload in enumerate(payloads):
         before = item(batch.previous, "i", i)
@@ -256,6 +262,21 @@ def apply(
         if batch.places[i] == HERE and mark_of(batch.digest(i)) in asking and place not in blocked:
             batch.places[i] = ASKING
         if batch.places[i] != HERE:
+            continue
+        if batch.kinds[i] & columns.CONTEXTS:
+            grows = batch.kinds[i] == columns.CONTEXT_PUT or before >= 0
+            waits = place in blocked or (grows and appended >= _APPENDED_MAX)
+            if waits or run_context is None or (outcome := run_context(i, current)) is None:
+                batch.status[i] = columns.AGAIN
+                blocked.add(place)
+                continue
+            answers[i], sets[i] = outcome
+            appended += grows * sum(map(len, outcome))
+            if sets[i]:
+                makers[i], stamp_last = i, max(stamp_last, stamp_max(sets[i]))
+                put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
+                put(batch.due, "q", i, due(sets[i], current or b"", now_ms))
+                batch.flags[i] = FLAG_DEAD if is_dead(sets[i]) else 0
             continue
         status, view = columns.AGAIN, None
         place_of_stamp = len(held) - 1 if batch.kinds[i] == SET and i not in replaced else i
@@ -321,6 +342,8 @@ def apply(
             if maker >= 0:
                 read_at[maker] = item(batch.value_starts, "q", i)
     batch._keep_sets(sets)
+    for i, answer in answers.items():
+        batch.answer(i, columns.OK, answer)
     return stamp_last
 
 

@@ -12,6 +12,9 @@ from sadik.kernels.reference.batch import (
     ADD,
     APPEND,
     CLAIM,
+    CONTEXT_GET,
+    CONTEXT_PUT,
+    CONTEXTS,
     DELETE,
     GET,
     KEY,
@@ -83,6 +86,7 @@ class Row(NamedTuple):
 
 
 _SET, _HASH, _SORTED = 1, 2, 3
+_PUT_HEADER, _SIBLING = struct.Struct("<II?"), struct.Struct("<QQqBHI")
 
 ROWS = {
     "get": Row(2, 1, 0, GET, "value"),
@@ -124,6 +128,9 @@ ROWS = {
     "zincrby": Row(4, 2, SCORED, SCORE, "score", 0, _SORTED),
     "append": Row(3, 1, 1, APPEND, "number"),
     "setnx": Row(3, 1, 1, CLAIM, "count"),
+    "sadik.get": Row(2, 1, 0, CONTEXT_GET, "siblings"),
+    "sadik.put": Row(4, 1, 2, CONTEXT_PUT, "context"),
+    "sadik.del": Row(3, 1, 0, CONTEXT_PUT, "context"),
     "set nx": Row(4, 1, 1, CLAIM, "claimed"),
 }
 FORMS = tuple(ROWS)
@@ -194,6 +201,8 @@ def fast_command(words: list[bytes]) -> Plain | None:
         if row.kind == SET:
             # A zero has no sign.
             values = [struct.pack("=d", float(text) + 0.0) for text in values]
+    elif row.kind == CONTEXT_PUT:
+        values = [_PUT_HEADER.pack(len(words[2]), 0, not row.value) + words[2] + values[0]]
     elif row.reply == "range":
         span = [integer(word) for word in words[2:]]
     elif has_time:
@@ -295,7 +304,7 @@ def replies_to(
 def lookups(batch: Batch, first: int, stop: int) -> tuple[int, int]:
     """The hits and the misses of a run's read commands."""
     found = [
-        batch.status[i] == OK
+        batch.status[i] == OK and (batch.kinds[i] != CONTEXT_GET or any(batch.value(i)[2:4]))
         for i in range(first, stop)
         if not (row := ROWS[FORMS[item(batch.commands, "i", i) & 255]]).kind & WRITES
         and (batch.kinds[i] == KEY or not row.element)
@@ -319,12 +328,12 @@ def values_of(batch: Batch, first: int, stop: int, row: Row) -> list[bytes | Non
         return None
     for i in range(first, stop):
         wanted = row.kinds[(i - first) % len(row.kinds)]
-        worst = OK if wanted in (SET, ADD, APPEND, SCORE) else NOTHING
+        worst = OK if wanted in (SET, ADD, APPEND, SCORE) or wanted & CONTEXTS else NOTHING
         if batch.kinds[i] != wanted or batch.status[i] > worst:
             return None
         if batch.status[i] == NOTHING:
             values.append(None)
-        elif wanted not in (GET, LOOK, APPEND, SCORE):
+        elif wanted not in (GET, LOOK, APPEND, SCORE, CONTEXT_GET, CONTEXT_PUT):
             values.append(b"")
         else:
             if starts[i] < 0 or lengths[i] < 0 or starts[i] + lengths[i] > len(batch.values):
@@ -359,6 +368,10 @@ def reply_to(
             return items[0]
         case "values":
             return array(items)
+        case "siblings":
+            return siblings_reply(value or b"")
+        case "context":
+            return bulk(value) if value else nil
         case "claimed":
             return nil if value is None else b"+OK\r\n"
         case "sum" | "number":
@@ -387,6 +400,19 @@ def reply_to(
     if reply in ("ttl", "expiretime") and time_ms <= 2**63 - 1 - 500:
         time_ms = (time_ms + 500) // 1000
     return b":%d\r\n" % time_ms
+
+
+def siblings_reply(answer: bytes) -> bytes:
+    """The reply of SADIK.GET: the context, and each sibling's value, timestamp and expiry."""
+    size, count = struct.unpack_from("<HH", answer.ljust(4))
+    at, siblings = 4 + size, list[bytes]()
+    while len(siblings) < count and at + _SIBLING.size <= len(answer):
+        _, stamp, expiry, _, skipped, length = _SIBLING.unpack_from(answer, at)
+        at += _SIBLING.size + skipped + length
+        siblings.append(array([bulk(answer[at - length : at]), int_reply(stamp >> 16), int_reply(expiry)]))
+    if len(siblings) < count or at > len(answer):
+        raise ValueError("a value lies outside of values")
+    return array([bulk(answer[4 : 4 + size]), array(siblings)])
 
 
 def range_of(batch: Batch, i: int) -> list[int]:
@@ -448,7 +474,11 @@ def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, lis
             elif row.value == SCORED:
                 words.append(b"%r" % struct.unpack("=d", batch.payload(i + 1)))
             words.append(address[own or bucket_length(address) + 3 :])
-            if row.kind in WITH_TEXT and row.value > 0:
+            if row.kind == CONTEXT_PUT:
+                payload = batch.payload(i)
+                end = _PUT_HEADER.size + int.from_bytes(payload[:4], "little")
+                words += [payload[_PUT_HEADER.size : end], payload[end:]][: row.arguments - 2]
+            elif row.kind in WITH_TEXT and row.value > 0:
                 words.append(batch.payload(i + len(row.kinds) - 1))
             elif row.kind == ADD:
                 # The variants of a command are given in one form.

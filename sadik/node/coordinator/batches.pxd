@@ -19,7 +19,7 @@ cdef class Batches:
     cdef readonly QuorumTracker quorums
     cdef readonly object node, view, routes, health, now_ns, updates, layout_mark, tag, protocol
     cdef readonly bint is_alone, has_earlier
-    cdef public object on_behind
+    cdef public object on_behind, may_forward_contexts
     cdef BatchStore _store
     cdef object _fallback, _instruments, _timeout_ms
     cdef Py_ssize_t _bytes_max
@@ -34,7 +34,7 @@ cdef class Batches:
     cpdef int64_t deadline_ns(self, options=*) except? -1
     cpdef overload(self)
     @cython.locals(flight=Flight)
-    cpdef submit(self, Batch batch, stops, done, options=*)
+    cpdef submit(self, Batch batch, stops, done, options=*, int64_t deadline_ns=*)
     @cython.locals(found=int)
     cpdef run(self, Flight flight, source)
     @cython.locals(batch=Batch)

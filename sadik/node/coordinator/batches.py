@@ -36,7 +36,7 @@ from sadik.kernels import batch as columns
 from sadik.kernels import digest, packets, quorum
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketProperties
-from sadik.node.coordinator import direct_reads, refusals
+from sadik.node.coordinator import context_routing, direct_reads, refusals
 from sadik.node.coordinator.differences import DivergentReads
 from sadik.node.coordinator.fallback import FallbackCoordinator, MissedWrites
 from sadik.node.coordinator.flight import Done, Flight
@@ -92,6 +92,7 @@ class Batches:
         quorums: Has the batches that wait for answers.
         updates: Reads keys from R replicas, and writes them then.
         on_behind: Called with a node whose request shows that it knows another layout than this node.
+        may_forward_contexts: Returns False while a linked node may be too old for operations with a context.
     """
 
     def __init__(
@@ -115,6 +116,7 @@ class Batches:
         self.health = health
         self.now_ns = store.clock.monotonic_ns
         self.on_behind = on_behind
+        self.may_forward_contexts: Callable[[], bool] = lambda: True
         self._timeout_ms = config.limits.request_timeout_ms
         self._bytes_max = config.peers.in_flight_bytes_max
         self._store = store
@@ -216,7 +218,12 @@ class Batches:
     # Route, apply, ask.
 
     def submit(
-        self, batch: columns.Batch, stops: list[int], done: Done, options: RequestOptions | None = None
+        self,
+        batch: columns.Batch,
+        stops: list[int],
+        done: Done,
+        options: RequestOptions | None = None,
+        deadline_ns: int = 0,
     ) -> bool:
         """Run the fast-path operations that clients of this node have sent in a turn.
 
@@ -227,6 +234,7 @@ class Batches:
             stops: The end of each client's run.
             done: Called once for each run, perhaps before this returns.
             options: None leaves all to the buckets.
+            deadline_ns: 0 starts the timeout now.
         Returns:
             Whether some operation waits for another site.
         """
@@ -237,7 +245,12 @@ class Batches:
             digest.apply_tags(count, data, starts, lengths, batch.digests, tagged, buckets.hasher)
         batch.link()
         flight = Flight(
-            batch, stops, done, monotonic_ns(self._store.clock), self.deadline_ns(options), options
+            batch,
+            stops,
+            done,
+            monotonic_ns(self._store.clock),
+            deadline_ns or self.deadline_ns(options),
+            options,
         )
         self.run(flight, _CLIENT)
         return flight.is_far
@@ -251,6 +264,12 @@ class Batches:
                 if self._store.buckets.unbatched:
                     refusals.leave_unbatched(flight.batch, source == _CLIENT)
                 found = self.route(flight, source)
+                if (
+                    flight.batch.has_contexts()
+                    and flight.batch.has_place(_OTHER)
+                    and not self.may_forward_contexts()
+                ):
+                    context_routing.keep_from_older_nodes(flight.batch)
                 if flight.batch.writes and self.touched.is_recording:
                     self.touched.note_batch(flight.batch)
                 ticket = self._apply(flight, source)
@@ -293,8 +312,14 @@ class Batches:
                 table, r, w, pr, pw, next_w, next_pw = last_rules[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
-            if selector is not None and source == _CLIENT and not flight.are_updates:
-                for first, stop, chosen in selector.tables(flight, span, table):
+            has_hints = span.writes and flight.batch.has_contexts() and 0 < table.n < table.nodes
+            if (selector is not None or has_hints) and source == _CLIENT and not flight.are_updates:
+                ranges = (
+                    [*selector.tables(flight, span, table)] if selector else [(span.first, span.stop, table)]
+                )
+                if has_hints and not flight.is_part:
+                    ranges = context_routing.follow_hints(flight, span, self.routes, ranges)
+                for first, stop, chosen in ranges:
                     found |= flight.tally.route(
                         first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
                     )

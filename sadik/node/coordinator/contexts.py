@@ -1,4 +1,7 @@
-"""The opaque contexts that a read returns, and that the next write passes back (Dynamo 4.1, 4.4)."""
+"""The opaque contexts that a read returns, and that the next write passes back (Dynamo 4.1, 4.4).
+
+This module is compiled (``contexts.pxd``).
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,17 @@ from collections.abc import Sequence
 
 from sadik.causality.context import decode_whole, encode_context, is_flush
 from sadik.errors import InvalidContext
-from sadik.kernels import versions
+from sadik.kernels import typed, versions
 from sadik.members.membership import Membership
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import node_hint
 from sadik.node.data.census import marked_foreign
-from sadik.node.data.records import Record
+from sadik.node.data.records import Record, require_values
 from sadik.node.data.store import Store
 
 
 class Contexts:
-    """Encodes and checks contexts.
+    """Encodes and checks contexts, and applies the writes that bring one.
 
     Args:
         key: Authenticates the contexts of this cluster.
@@ -24,12 +27,12 @@ class Contexts:
 
     def __init__(self, batches: Batches, store: Store, key: bytes, members: Membership) -> None:
         self._batches, self._store, self._key, self._members = batches, store, key, members
-        self._proofs = members.proofs
+        self._proofs, self._hint = members.proofs, node_hint(batches.node)
 
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
         entries = record.context() if entries is None else entries
-        has_choice = not (self._batches.is_alone or self._store.buckets.is_exact(record.bucket))
+        has_choice = not (self._batches.is_alone or self._store.bucket(record.bucket).is_exact)
         # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
         purged = (
             self._proofs.forgotten.stamp if self._store.is_in_census(record) else self._proofs.purged_here
@@ -37,7 +40,7 @@ class Contexts:
         floor = max(record.floor, purged - 1) if has_choice else record.floor
         if not (entries or floor):
             return b""
-        hint = node_hint(record.fastest or self._batches.node) if has_choice else None
+        hint = self._hint if has_choice else None
         return encode_context(entries, record.digest, self._key, hint=hint, floor=floor)
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
@@ -53,8 +56,28 @@ class Contexts:
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
         if is_flush(floor):
             record.floor = max(record.floor, floor)
-        if not bucket.is_exact and self._members.absent():
-            known = dict(versions.context(record.stored))
-            if any(stamp > known.get(actor, 0) for actor, stamp in entries):
+        if not bucket.is_exact and entries != (local := versions.context(record.stored)):
+            known = dict(local)
+            if [actor for actor, stamp in entries if stamp > known.get(actor, 0)] and self._members.absent():
                 return marked_foreign(entries)
         return entries
+
+    def write(
+        self, record: Record, context: bytes | None, value: bytes | None, metadata: bytes, expires_at_ms: int
+    ) -> bytes | None:
+        """Replace the versions that a context covers by a value, or by a tombstone if ``value`` is None.
+
+        Returns:
+            The new context, or None if siblings remain. A context must not cover values that its client has
+            never seen, because the client's next write would lose them.
+        """
+        covers: versions.Entries | None = self.decode(context, record) if context else ()
+        if not context and record.readable and typed.is_typed(record.stored):
+            # A counter or a collection has no siblings. A later write ends it.
+            covers = None
+        if value is None:
+            record.delete(covers)
+        else:
+            require_values(record)
+            record.put(value, expires_at_ms, metadata, covers)
+        return None if len(record.siblings()) > (value is not None) else self.encode(record)

@@ -115,7 +115,7 @@ class DivergentReads:
         if deleted := find_deleted_collections(flight, runs, now_ms):
             self._recreate_collections(flight, runs, deleted, decide)
         else:
-            show_merged(flight, runs, now_ms)
+            show_merged(flight, runs, now_ms, self._store.run_context)
         return not deleted
 
     def _recreate_collections(self, flight: Flight, runs: list[int], keys: list[int], decide: Decide) -> None:

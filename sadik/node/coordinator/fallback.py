@@ -11,6 +11,7 @@ import logging
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 
 import numpy as np
@@ -24,6 +25,7 @@ from sadik.members.view import Targets, View
 from sadik.metrics.instruments import CounterChild
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import end, leave
+from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.items import Item
 from sadik.node.data.records import DotSource, Record, draw_actor
 from sadik.node.data.store import Store
@@ -72,7 +74,10 @@ class FallbackCoordinator(DotSource):
         if stored.taken < batch.count:
             leave(batch, stored.taken)
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
-        stamp_last = replica.apply(batch, stored, self.actor, first, limit, now_ms, asks=True)
+        self.horizon, run = self._store.horizon, partial(self._store.run_context, self, batch, now_ms)
+        stamp_last = replica.apply(
+            batch, stored, self.actor, first, limit, now_ms, asks=True, run_context=run
+        )
         for i in range(batch.count) if columns.ASKING in batch.places else ():
             if batch.places[i] == columns.ASKING:
                 end(batch, i, None)
@@ -86,7 +91,7 @@ class FallbackCoordinator(DotSource):
                 bucket = flight.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
-                    if self._store.memory.is_full and batch.kinds[i] != columns.DELETE:
+                    if self._store.memory.is_full and not is_delete(batch, i):
                         raise self._store.memory.error()
                     ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), made, targets))
                 except (StorageError, LimitReached) as error:

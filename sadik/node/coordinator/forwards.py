@@ -27,6 +27,7 @@ from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.refusals import encode_failures, leave
 from sadik.node.coordinator.waking import Waking
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.quorums.options import unpack_quorums
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -49,6 +50,13 @@ class ForwardService:
         # The batches that messages wait for, each with the number of its runs that have no answer.
         self._awaited: dict[columns.Batch, int] = {}
         peers.on_batch(Kind.FORWARD, self._on_messages)
+        peers.on_batch(Kind.FORWARD_QUORUMS, self._on_quorums)
+
+    def _on_quorums(self, messages: Messages) -> None:
+        """Run each message by itself, because all operations of a batch have the same quorums."""
+        for node, frame in messages:
+            is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
+            self._run([(node, frame)], is_late and self._waking.is_stale(node), bytes(frame.payload[:4]))
 
     def _on_messages(self, messages: Messages) -> None:
         self._waiting += messages
@@ -76,11 +84,11 @@ class ForwardService:
                 fresh.append(message)
         self._waiting = fresh + self._waiting
 
-    def _run(self, messages: Messages, is_stale: bool = False) -> None:
+    def _run(self, messages: Messages, is_stale: bool = False, quorums: bytes = b"") -> None:
         batches, refusal = self._batches, None
         try:
             batch, stops, timeouts_ms, layouts = packets.decode_operations(
-                [frame.payload for _, frame in messages]
+                [frame.payload[4:] if quorums else frame.payload for _, frame in messages]
             )
         except ProtocolError as error:
             if len(messages) > 1:
@@ -105,7 +113,10 @@ class ForwardService:
         now_ns = monotonic_ns(self._clock)
         done = partial(self._reply, messages, stops)
         flight = Flight(batch, stops, done, now_ns, now_ns + timeout_ms * 1_000_000)
-        self._awaited[batch] = len(messages)
+        if quorums:
+            flight.options = unpack_quorums(quorums)
+        else:
+            self._awaited[batch] = len(messages)
         if is_stale:
             leave(batch, 0)
             batches.ask(flight, 0)

@@ -25,6 +25,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.properties import are_updates_anywhere
 from sadik.node.coordinator.flight import Flight
 from sadik.node.data import amounts
+from sadik.node.data.batch_store import RunContext
 from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
 
 _LOOK: Final = struct.Struct("=qq")
@@ -48,7 +49,7 @@ def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -
     ]
 
 
-def show_merged(flight: Flight, runs: Iterable[int], now_ms: int) -> None:
+def show_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: RunContext) -> None:
     """Answer the reads of some runs from the merge of all replicas that have answered."""
     batch = flight.batch
     keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in flight.merged}
@@ -62,6 +63,10 @@ def show_merged(flight: Flight, runs: Iterable[int], now_ms: int) -> None:
                 continue
             if batch.kinds[i] == columns.KEY:
                 key, key_at = typed.look(_seen(flight, i), flight.bucket(i).floor, now_ms), i
+                continue
+            if batch.kinds[i] == columns.CONTEXT_GET:
+                got = None if address in undone else run_context(None, batch, now_ms, i, _seen(flight, i))
+                batch.answer(i, columns.OK if got else columns.AGAIN, got[0] if got else b"")
                 continue
             read = _Read(flight, i, key, key_at, now_ms)
             if address in undone or (read.kind and batch.digest(key_at) in undone) or not read.answer():
@@ -222,6 +227,14 @@ def _seen(flight: Flight, i: int) -> bytes:
     newest = versions.stamp_max(own)
     later = {(one.actor, one.stamp) for one in versions.decode(last)[1] if one.stamp > newest}
     entries, values = versions.decode(merged)
+    if flight.batch.kinds[i] == columns.CONTEXT_GET:
+        # The context must not cover the later writes, which its client does not see.
+        earlier = dict(versions.context(own))
+        clock = dict(entries) | {
+            actor: earlier.get(actor, 0) for actor, stamp in versions.context(last) if stamp > newest
+        }
+        values = [value for value in values if value.stamp <= clock[value.actor]]
+        entries = [entry for entry in clock.items() if entry[1]]
     seen: dict[tuple[int, int], versions.Value] = {}
     for value in sorted([*versions.decode(own)[1], *values], key=lambda value: value.stamp):
         if (value.actor, value.stamp) not in later:

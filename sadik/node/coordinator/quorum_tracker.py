@@ -257,6 +257,9 @@ class QuorumTracker:
                 packet, others = pass_on(flight, node, nodes, payload, passed[at], self.asked, peers)
                 if not peers.send(node, Kind.SPREAD, request, (packet,)):
                     self.unanswered.lose_unsent([request, *others])
+            elif what == _FORWARD and flight.options is not None and any(quorums := flight.options.packed()):
+                if not peers.send(node, Kind.FORWARD_QUORUMS, request, (quorums, payload)):
+                    self.unanswered.lose_unsent([request])
             elif not peers.send(node, _KINDS[what], request, (payload,)):
                 self.unanswered.lose_unsent([request])
         if spares:

@@ -26,6 +26,7 @@ from sadik.kernels import quorum, replica
 from sadik.members.view import NOBODY, Targets, View
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes
+from sadik.node.coordinator.writes import is_delete
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
 from sadik.node.data.items import KEY_DIGEST_BYTES
 from sadik.node.health import NodeHealth, is_refusal
@@ -105,7 +106,8 @@ def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
     paused bucket on are left. Forwarded operations wait only in a sealed bucket.
     """
     for span in batch.spans:
-        if is_of_clients and span.bucket.properties.resolver:
+        is_resolved = is_of_clients and span.bucket.properties.resolver
+        if is_resolved and not min(batch.kinds[span.first : span.stop]) & columns.CONTEXTS:
             batch.places[span.first : span.stop] = bytes((columns.END,)) * (span.stop - span.first)
             batch.status[span.first : span.stop] = bytes((columns.AGAIN,)) * (span.stop - span.first)
         if span.bucket.is_paused if is_of_clients else span.bucket.is_sealed:
@@ -122,14 +124,18 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     # The traceback leads back to the batch, and that cycle would keep the refused values in memory.
     error.__traceback__ = None
     failed = []
-    here = {batch.kinds[index] for index in range(batch.count) if batch.places[index] == columns.HERE}
-    frees = isinstance(error, StorageFull) and any(kind & columns.WRITES for kind in here - {columns.DELETE})
+    frees = isinstance(error, StorageFull) and any(
+        batch.places[index] == columns.HERE
+        and batch.kinds[index] & columns.WRITES
+        and not is_delete(batch, index)
+        for index in range(batch.count)
+    )
     batch.drop_sets()
     links = memoryview(batch.previous).cast("i")
     for index in range(batch.count):
         if batch.places[index] != columns.HERE:
             continue
-        if frees and batch.kinds[index] == columns.DELETE:
+        if frees and is_delete(batch, index):
             batch.status[index] = columns.AGAIN
         elif batch.kinds[index] & columns.WRITES:
             batch.status[index] = columns.FAILED
@@ -265,7 +271,8 @@ def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: 
                 number = int(coordinators[view.partition_of(batch.digest(i))])
                 if number != NOBODY and view.nodes[number] != node:
                     batch.status[i] = columns.AGAIN
-                    del batch.errors[i]
+                    if not batch.kinds[i] & columns.CONTEXTS:
+                        del batch.errors[i]
 
 
 def set_quorum_errors(flight: Flight, view: View, runs: Sequence[int]) -> None:
@@ -311,6 +318,8 @@ def set_forwarded_errors(
             )
             if isinstance(error, Misrouted):
                 misrouted.append(i)
+        elif wanted[place] and place in errors and batch.kinds[i] & columns.CONTEXTS:
+            batch.errors[i] = errors[place]
     return misrouted
 
 

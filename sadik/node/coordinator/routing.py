@@ -17,11 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
-from sadik.causality.context import decode_hint
 from sadik.errors import InvalidRequest
 from sadik.ids import NodeId, node_of
 from sadik.kernels import digest, quorum
@@ -430,7 +430,7 @@ class Routes:
         """The kernel's routing table for a bucket.
 
         Args:
-            ranking: A policy's order of nodes. The table is then for reads only.
+            ranking: Preferred nodes. The table is then only for requests that need no order.
         """
         if (routes := self.of(bucket)) is not self:
             return routes.table(bucket, ranking=ranking)
@@ -500,16 +500,12 @@ class Routing:
             return None
         return _node_in(choice.view, choice.coordinators(rule._replace(leader=None)), found, key)
 
-    def holder(
-        self, bucket: bytes, key: bytes, context: bytes | None = None, refusers: Collection[NodeId] = ()
-    ) -> NodeId | None:
+    def holder(self, bucket: bytes, key: bytes, refusers: Collection[NodeId] = ()) -> NodeId | None:
         """A node that holds a key, for reads and for writes that need no old value.
 
         None stands for this node, and is also given if no node can be reached.
 
         Args:
-            context: The context of a write. It names the replica that answered the read fastest, and that
-                replica is preferred (Dynamo 5).
             refusers: Nodes that have refused the write. They are avoided.
         """
         routes, found = self._routes(), self._buckets.get(bucket)
@@ -520,13 +516,12 @@ class Routing:
             return None
         partition = view.partition_of(HashedKey.of(found, key).digest)
         targets = view.targets(found.properties.n, bucket)
-        hint, serving = decode_hint(context) if context else None, routes.serving(found)
+        serving = routes.serving(found)
         number = selection.command_replica(
             targets,
             partition,
             refusers,
             routes.of(found).avoided,
-            lambda node: hint is not None and node_hint(node) == hint,
             None if serving is None or serving.sites is None else int(serving.sites[partition]),
         )
         return None if number in (view.me, NOBODY) else view.nodes[number]
@@ -549,6 +544,7 @@ def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId 
     return None if number in (view.me, NOBODY) else view.nodes[number]
 
 
+@lru_cache(maxsize=1024)
 def node_hint(node: NodeId) -> int:
     """The number by which a context names a node."""
     return int.from_bytes(digest.digest(node.encode())[:8], "big")

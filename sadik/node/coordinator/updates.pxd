@@ -28,7 +28,7 @@ cdef class Updates:
     cdef object _refused, _fallback, _hints
 
     @cython.locals(batches=Batches, flight=Flight)
-    cdef _ask(self, Batch batch, deadline_ns, options, then, bint is_update)
+    cpdef ask(self, Batch batch, deadline_ns, options, then, bint is_update=*)
     @cython.locals(news=dict, has_moved=bint)
     cpdef _on_read(self, Flight flight, view, then, batch, runs)
     cpdef run(self, Flight part, Batch question)

@@ -106,13 +106,13 @@ class Updates:
         self._hints = hints
         self._fallback = fallback
 
-    def _ask(
+    def ask(
         self,
         batch: columns.Batch,
         deadline_ns: int,
         options: RequestOptions | None,
         then: Callable[[Flight, News], None],
-        is_update: bool,
+        is_update: bool = False,
     ) -> bool:
         """Read a batch of GETs from R replicas; True if the batch waits for another site."""
         batches = self._batches
@@ -167,7 +167,7 @@ class Updates:
             question: A batch that reads the addresses of ``part``, in the same order.
         """
         then = partial(self._run, part, self._batches.routes)
-        return self._ask(question, part.deadline_ns, part.options, then, True)
+        return self.ask(question, part.deadline_ns, part.options, then, True)
 
     def _run(self, part: Flight, routes: Routes, question: Flight, news: News) -> None:
         """Run the writes after the quorum read, for the keys whose local records are now up to date."""
@@ -245,7 +245,7 @@ class Updates:
             self._refused.value += len(records)
             refuse(overload)
             return
-        self._ask(_reads_of(records), deadline_ns, options, then, is_update)
+        self.ask(_reads_of(records), deadline_ns, options, then, is_update)
 
     def commit(
         self,

@@ -1,64 +1,35 @@
-"""A write with a causal context: its rule, its limits, and the message that forwards it (Dynamo 4.4)."""
+"""The payload of a put in a batch, and the limits of all writes."""
 
 from __future__ import annotations
 
-from sadik.comms.messages import Packed
+import struct
+from typing import Final
+
 from sadik.errors import LimitReached
-from sadik.kernels import typed, versions
-from sadik.node.buckets.quorum_names import Quorum
-from sadik.node.coordinator.contexts import Contexts
-from sadik.node.data.records import Record, require_values
+from sadik.kernels import batch as columns
+from sadik.kernels import versions
+
+_HEADER: Final = struct.Struct("<II?")
 
 
-class Write(Packed, frozen=True):
-    """The WRITE request. A ``payload`` of None deletes, and a timeout of 0 is the default."""
-
-    bucket: bytes
-    key: bytes
-    payload: bytes | None
-    context: bytes | None
-    metadata: bytes
-    w: Quorum | None
-    pw: int | None
-    timeout_ms: int
-    ttl_ms: int | None
-    layout: int = 0
+def encode_put(context: bytes, value: bytes | None, metadata: bytes = b"") -> bytes:
+    """Encode the payload of a CONTEXT_PUT. A ``value`` of None deletes."""
+    header = _HEADER.pack(len(context), len(metadata), value is None)
+    return b"".join((header, context, metadata, value or b""))
 
 
-class Written(Packed, frozen=True):
-    """The reply to WRITE: the result of ``add_version``."""
-
-    context: bytes | None
-
-
-def covered_by(contexts: Contexts, context: bytes | None, record: Record) -> versions.Entries | None:
-    """Return the versions that a write with this context replaces; None means all."""
-    if context:
-        return contexts.decode(context, record)
-    # A counter or a collection has no siblings. A later write ends it.
-    return None if record.readable and typed.is_typed(record.stored) else ()
+def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
+    """Return the arguments of ``encode_put``."""
+    context_bytes, metadata_bytes, deletes = _HEADER.unpack_from(payload)
+    start = _HEADER.size + context_bytes
+    end = start + metadata_bytes
+    return payload[_HEADER.size : start], None if deletes else payload[end:], payload[start:end]
 
 
-def add_version(
-    contexts: Contexts,
-    record: Record,
-    covers: versions.Entries | None,
-    payload: bytes | None,
-    metadata: bytes,
-    expires_at_ms: int,
-) -> bytes | None:
-    """Replace the covered versions by a value, or by a tombstone if ``payload`` is None.
-
-    Returns:
-        The new context, or None if siblings remain. A context must not cover values that its client has never
-        seen, because the client's next write would lose them.
-    """
-    if payload is None:
-        record.delete(covers=covers)
-    else:
-        require_values(record)
-        record.put(payload, expires_at_ms, metadata=metadata, covers=covers)
-    return None if len(record.siblings()) > (payload is not None) else contexts.encode(record)
+def is_delete(batch: columns.Batch, index: int) -> bool:
+    if batch.kinds[index] == columns.CONTEXT_PUT:
+        return decode_put(batch.payload(index))[1] is None
+    return batch.kinds[index] == columns.DELETE
 
 
 def check_payload(payload: bytes | None, bytes_max: int) -> None:

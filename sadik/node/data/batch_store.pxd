@@ -26,7 +26,7 @@ cdef class BatchSpan:
 
 
 cdef class BatchStore(RecordOwner):
-    cdef public object engine, buckets, hybrid, deadlines
+    cdef public object engine, buckets, hybrid, deadlines, run_context
     cdef readonly WriteObserver observer
     cdef public object applied_at, ticket_last, refusal, _entropy, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max

@@ -8,6 +8,7 @@ This module is compiled (``batch_store.pxd``).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -27,7 +28,7 @@ from sadik.node.data.fence import FencedBackdating
 from sadik.node.data.items import hash_names
 from sadik.node.data.memory import MemoryLimit, growing
 from sadik.node.data.observer import WriteObserver
-from sadik.node.data.records import Record, RecordOwner, draw_actor
+from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
 from sadik.node.data.stamps import GAP, StampBound
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
@@ -38,6 +39,8 @@ NOT_STORED: Final = 5
 NO_MEMORY: Final = 6
 """Status of a version set for which the node has no memory."""
 _NEVER_MS: Final = (1 << 63) - 1
+
+RunContext = Callable[[DotSource | None, columns.Batch, int, int, bytes | None], tuple[bytes, bytes] | None]
 
 
 class BatchSpan:
@@ -64,6 +67,7 @@ class BatchStore(RecordOwner):
         deadlines: Stored keys of which a value will expire.
         observer: Sees all changes.
         changes: Tells its listeners of changed keys.
+        run_context: ``ContextOperations.run``, which the node sets.
     """
 
     def __init__(
@@ -95,6 +99,7 @@ class BatchStore(RecordOwner):
         self.deadlines = deadlines.Deadlines()
         self.observer = WriteObserver()
         self.changes = ChangeFeed(engine)
+        self.run_context: RunContext = lambda *_: None
         self._losses = LossWatch(engine)
         RecordOwner.__init__(self, draw_actor(entropy), 0)
 
@@ -300,6 +305,7 @@ class BatchStore(RecordOwner):
             asks,
             earliest,
             series_earliest,
+            partial(self.run_context, self, batch, now_ms) if batch.has_contexts() else None,
         )
         if not stamp_last:
             return 0

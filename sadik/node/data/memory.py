@@ -59,9 +59,13 @@ class MemoryLimit:
         )
 
     def refuse_growth(self, batch: columns.Batch) -> None:
-        """Raise ``MemoryFull`` if this node coordinates other writes of a batch than deletes."""
+        """Raise ``MemoryFull`` if a batch adds data here. Puts with a context check the limit themselves."""
         for kind, place in zip(batch.kinds[: batch.count], batch.places, strict=False):
-            if place == columns.HERE and kind & columns.WRITES and kind != columns.DELETE:
+            if (
+                place == columns.HERE
+                and kind & columns.WRITES
+                and kind not in (columns.DELETE, columns.CONTEXT_PUT)
+            ):
                 raise self.error()
 
 

@@ -26,7 +26,7 @@ cdef class Record:
     cdef public bytes bucket, key, name, digest, stored, first, base, _payload
     cdef public DotSource dot_source
     cdef public RecordOwner journal
-    cdef public object collection, fastest, _view
+    cdef public object collection, _view
     cdef public Record owner
     cdef public uint64_t floor, bottom, _seen_above
     cdef public int64_t now_ms

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import ClockError, CorruptRecord, LimitReached, WrongType
-from sadik.ids import STAMP_LOGIC_BITS, NodeId
+from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed, versions
 from sadik.node.data import amounts, field_heads, pruning
@@ -123,7 +123,6 @@ class Record:
         changed: ``stored`` is to be written.
         is_current: The transaction need not ask other replicas for the record.
         is_foreign: This node is no replica of the record.
-        fastest: The replica that answered first, if this node is no replica; else None.
         readable: False when the stored bytes could not be read: every view of the value raises
             ``CorruptRecord``.
     """
@@ -156,7 +155,6 @@ class Record:
         self.journal: RecordOwner | None = None
         self.collection: Any = None
         self.changed = self.is_current = self.is_foreign = False
-        self.fastest: NodeId | None = None
         self._view: typed.View | None = None
         self._payload: bytes | None = None
         self._is_seen = self._has_total = False

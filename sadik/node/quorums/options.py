@@ -17,6 +17,7 @@ _BY_SITE: Final[dict[tuple[str, str], Quorum]] = {
     ("w", "each"): "each",
 }
 _TTL_MS_MAX = 1 << 48
+_QUORUM_CODES: Final[tuple[Any, ...]] = (None, "local", "each", *range(253))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,15 @@ class RequestOptions:
             pr=self.pr or others.pr,
             pw=self.pw or others.pw,
         )
+
+    def packed(self) -> bytes:
+        """Encode R, W, PR and PW in four bytes, which are all 0 if the request names no quorum."""
+        return bytes(map(_QUORUM_CODES.index, (self.r, self.w, self.pr, self.pw)))
+
+
+def unpack_quorums(packed: bytes) -> RequestOptions:
+    """The inverse of ``RequestOptions.packed``."""
+    return RequestOptions(*[_QUORUM_CODES[code] for code in packed])
 
 
 def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:

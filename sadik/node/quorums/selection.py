@@ -193,12 +193,11 @@ def command_replica(
     partition: int,
     refusers: Collection[NodeId],
     avoided: Collection[NodeId],
-    is_preferred: Callable[[NodeId], bool],
     site: int | None = None,
 ) -> int:
     """Return the node for a command outside the fast path that any replica may run, or NOBODY.
 
-    A preferred primary comes first, then this node, and then the first live primary in the nearest site.
+    This node comes first, and then the first live primary in the nearest site.
 
     Args:
         site: The site that serves the partition, if the bucket has one.
@@ -209,7 +208,7 @@ def command_replica(
     live = [number for number in live if targets.sites[number] == site] or live
     for excluded in (refusers, avoided):
         live = [number for number in live if nodes[number] not in excluded] or live
-    return min(live, key=lambda one: (not is_preferred(nodes[one]), one != targets.me, targets.sites[one]))
+    return min(live, key=lambda one: (one != targets.me, targets.sites[one]))
 
 
 # Quorums.

@@ -72,6 +72,8 @@ class Others(Peers):
     def answer(self, number: int, payload: bytes | None = None) -> None:
         """Answer a request: all is well, and a GET that was forwarded finds the name of its key."""
         node, kind, request, asked = self.sent.pop(number)
+        if kind == Kind.FORWARD_QUORUMS:
+            kind, asked = Kind.FORWARD, asked[4:]
         if payload is None:
             payload = _answers(asked) if kind == Kind.FORWARD else b""
         self.handlers[kind | REPLY]([(node, Frame(kind | REPLY, request, payload))])

@@ -92,20 +92,17 @@ def test_a_collection_is_compared_within_the_site_while_that_is_enough(r, pr, av
 
 
 @pytest.mark.parametrize(
-    ("refusers", "avoided", "preferred", "site", "chosen"),
+    ("refusers", "avoided", "site", "chosen"),
     [
-        ((), (), "", None, 0),
-        ((), (), "n005", None, 5),
-        (["n000"], (), "", None, 3),
-        ((), ["n000"], "n000", None, 3),
-        (SIX.names, (), "", None, 0),
-        (["n002"], ["n005"], "", 2, 5),
+        ((), (), None, 0),
+        (["n000"], (), None, 3),
+        ((), ["n000"], None, 3),
+        (SIX.names, (), None, 0),
+        (["n002"], ["n005"], 2, 5),
     ],
 )
-def test_a_command_runs_at_the_nearest_willing_replica_of_the_serving_site(
-    refusers, avoided, preferred, site, chosen
-):
-    assert selection.command_replica(targets_of(), 0, refusers, avoided, preferred.__eq__, site) == chosen
+def test_a_command_runs_at_the_nearest_willing_replica_of_the_serving_site(refusers, avoided, site, chosen):
+    assert selection.command_replica(targets_of(), 0, refusers, avoided, site) == chosen
 
 
 def test_the_serving_site_coordinates_even_if_all_of_its_nodes_are_avoided():

@@ -1,0 +1,15 @@
+cimport cython
+
+from sadik.node.buckets.facts cimport Bucket
+from sadik.node.data.batch_store cimport BatchStore
+from sadik.node.data.records cimport Record
+
+
+cdef class Contexts:
+    cdef BatchStore _store
+    cdef object _batches, _key, _members, _proofs, _hint
+
+    cpdef bytes encode(self, Record record, entries=*)
+    @cython.locals(bucket=Bucket)
+    cpdef decode(self, context, Record record)
+    cpdef write(self, Record record, context, value, metadata, expires_at_ms)

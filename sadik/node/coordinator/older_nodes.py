@@ -1,0 +1,93 @@
+"""Puts of embedded nodes during a rolling upgrade from version 0.5.0.
+
+That version has no contexts in its batches, and forwards each put in a WRITE message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from sadik.comms.messages import Kind, Packed, decoded, encode
+from sadik.comms.peers import Peers
+from sadik.errors import InvalidRequest, SadikError
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.node.buckets.quorum_names import Quorum
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.batches import Batches
+from sadik.node.coordinator.routing import Routing
+from sadik.node.coordinator.writes import decode_put, encode_put
+from sadik.node.quorums.options import RequestOptions
+
+
+class Write(Packed, frozen=True):
+    """The WRITE request. A ``payload`` of None deletes, and a timeout of 0 is the default."""
+
+    bucket: bytes
+    key: bytes
+    payload: bytes | None
+    context: bytes | None
+    metadata: bytes
+    w: Quorum | None
+    pw: int | None
+    timeout_ms: int
+    ttl_ms: int | None
+    layout: int = 0
+
+
+class Written(Packed, frozen=True):
+    """The reply to WRITE: the result of ``Contexts.write``."""
+
+    context: bytes | None
+
+
+class OlderNodes:
+    """Sends and answers WRITE messages."""
+
+    def __init__(self, batches: Batches, routing: Routing, buckets: BucketRegistry, peers: Peers) -> None:
+        self._batches, self._routing, self._buckets, self._peers = batches, routing, buckets, peers
+
+    def forward(
+        self,
+        batch: columns.Batch,
+        index: int,
+        options: RequestOptions | None,
+        deadline_ns: int,
+        done: Callable[[bytes | Exception], None],
+    ) -> bool:
+        """Send a put that no batch may forward. Returns False for any other operation."""
+        batches, bucket = self._batches, self._buckets.of(batch.name(index))
+        if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
+            return False
+        key = batch.name(index)[len(bucket.prefix) + 2 :]
+        if (replica := self._routing.holder(bucket.name, key)) is None:
+            return False
+        context, value, _ = decode_put(batch.payload(index))
+        w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
+        write = Write(bucket.name, key, value, context, b"", w, None, left_ms, None, batches.layout_mark)
+
+        def on_reply(reply: bytes | Exception) -> None:
+            done(reply if isinstance(reply, Exception) else decoded(reply, Written).context or b"")
+
+        try:
+            self._peers.ask(replica, Kind.WRITE, encode(write), left_ms, on_reply, round_trips=0)
+        except SadikError as error:
+            done(error)
+        return True
+
+    def serve(self, add: Callable[[int, bytes, bytes, bytes, RequestOptions], Awaitable[bytes]]) -> None:
+        """Answer WRITE messages. ``add`` is ``RequestBatcher.add``."""
+
+        async def on_write(sender: NodeId, payload: bytes) -> bytes:
+            write = decoded(payload, Write)
+            if len(encode(write)) != len(payload):
+                # The decoder skips unknown fields, and the write must not run without its condition.
+                raise InvalidRequest("a write from HTTP must be sent in CALLS; nothing was done")
+            self._batches.check_layout(sender, write.layout)
+            options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)
+            put = encode_put(write.context or b"", write.payload)
+            return encode(
+                Written(await add(columns.CONTEXT_PUT, write.bucket, write.key, put, options) or None)
+            )
+
+        self._peers.serve(Kind.WRITE, on_write)

@@ -1,0 +1,161 @@
+"""Turns the gets and puts of an embedding program into batches, as the Redis server does for its clients.
+
+The requests of one turn share a batch if they have the same bucket and options. A batch may leave a request
+undone, for example while its coordinator is silent. A server then runs a command handler. The core has none,
+so it coordinates such a get itself, and submits such a put again until its deadline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from array import array
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from sadik.env.awaiting import settle
+from sadik.errors import CorruptRecord, InvalidRequest, Misrouted, SadikError, Unavailable
+from sadik.kernels import batch as columns
+from sadik.kernels import digest
+from sadik.node.coordinator.batches import TICK_MS, Batches
+from sadik.node.coordinator.flight import Flight
+from sadik.node.coordinator.older_nodes import OlderNodes
+from sadik.node.coordinator.readiness import Readiness
+from sadik.node.coordinator.updates import News
+from sadik.node.data.store import Store
+from sadik.node.quorums.options import RequestOptions
+
+_BATCH_REQUESTS_MAX: Final = 1024
+_BATCH_BYTES: Final = 1 << 20
+
+
+class _Group:
+    """A batch in which each operation is one request. A deadline of 0 starts at the submission."""
+
+    def __init__(self, bucket: bytes, options: RequestOptions | None, deadline_ns: int = 0) -> None:
+        self.bucket, self.options, self.deadline_ns = bucket, options, deadline_ns
+        self.batch = columns.Batch()
+        self.futures: list[asyncio.Future[bytes]] = []
+
+    def pick(self, indices: Sequence[int]) -> _Group:
+        group = _Group(self.bucket, self.options, self.deadline_ns)
+        group.batch = self.batch.pick(array("i", indices).tobytes())
+        group.futures = [self.futures[index] for index in indices]
+        return group
+
+
+class RequestBatcher:
+    """Gathers requests until the end of the turn. ``pending`` has the futures that lack their answers."""
+
+    def __init__(self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes) -> None:
+        self.pending: set[asyncio.Future[bytes]] = set()
+        self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
+        self._open: dict[tuple[bytes, RequestOptions | None], _Group] = {}
+
+    def add(
+        self, kind: int, bucket: bytes, key: bytes, payload: bytes, options: RequestOptions | None
+    ) -> asyncio.Future[bytes]:
+        """Add an operation to this turn's batch, and return the future of its answer."""
+        name = digest.address_name(self._store.bucket(bucket).name, key)
+        group = self._open.get((bucket, options))
+        if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
+            group = self._open[bucket, options] = _Group(bucket, options)
+            self._loop = asyncio.get_running_loop()
+            self._loop.call_soon(self._submit, group)
+        group.batch.append(kind, name, payload)
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        group.futures.append(future)
+        self.pending.add(future)
+        return future
+
+    def _submit(self, group: _Group) -> None:
+        if self._open.get((group.bucket, group.options)) is group:
+            del self._open[group.bucket, group.options]
+        group.deadline_ns = group.deadline_ns or self._batches.deadline_ns(group.options)
+        try:
+            if not self._readiness.is_open:
+                raise Unavailable(f"node {self._batches.node} is not running; nothing was done")
+            if self._store.bucket(group.bucket).is_exact:
+                raise InvalidRequest("the bucket is strongly consistent, so it needs a Redis or HTTP client")
+            stops, done = [*range(1, len(group.futures) + 1)], partial(self._on_answers, group)
+            self._batches.submit(group.batch, stops, done, group.options, group.deadline_ns)
+        except Exception as error:  # noqa: BLE001  The callers get it.
+            for future in group.futures:
+                self._end(future, error)
+
+    def _on_answers(self, group: _Group, batch: columns.Batch, indices: Sequence[int]) -> None:
+        reads, others = [], []
+        for index in indices:
+            future, error = group.futures[index], batch.errors.get(index)
+            if batch.status[index] == columns.OK or future.done():
+                self._end(future, batch.value(index))
+            elif self._may_read_here(group, index, error):
+                reads.append(index)
+            elif error is not None and not isinstance(error, Misrouted):
+                self._end(future, error)
+            elif not self._older.forward(
+                batch, index, group.options, group.deadline_ns, partial(self._on_forwarded, group, index)
+            ):
+                others.append(index)
+        if reads:
+            part = group.pick(reads)
+            self._batches.updates.ask(
+                part.batch, part.deadline_ns, part.options, partial(self._on_read, part)
+            )
+        if others:
+            self._retry(group, others)
+
+    def _may_read_here(self, group: _Group, index: int, error: SadikError | None) -> bool:
+        if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:
+            return False
+        if isinstance(error, CorruptRecord):
+            return not self._batches.is_alone
+        return group.batch.status[index] == columns.AGAIN
+
+    def _on_read(self, group: _Group, flight: Flight, news: News) -> None:
+        batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
+        for index, future in enumerate(group.futures):
+            stored = news.get(index) or flight.before(index)
+            if batch.status[index] == columns.AGAIN:
+                unread.append(index)
+            elif index in batch.errors or not (
+                got := self._store.run_context(None, batch, now_ms, index, stored)
+            ):
+                self._end(future, batch.errors[index])
+            else:
+                self._end(future, got[0])
+        if unread:
+            self._retry(group, unread)
+
+    def _on_forwarded(self, group: _Group, index: int, outcome: bytes | Exception) -> None:
+        if isinstance(outcome, Misrouted):
+            self._retry(group, [index])
+        else:
+            self._end(group.futures[index], outcome)
+
+    def _retry(self, group: _Group, indices: list[int]) -> None:
+        """Submit requests again. They wait for a tick unless the other requests may have crowded them out."""
+        delay_ms, rest = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
+        try:
+            buckets = self._store.buckets
+            bucket = (buckets.for_write if rest.batch.writes else buckets.get)(group.bucket)
+            if self._batches.now_ns() + delay_ms * 1_000_000 >= group.deadline_ns:
+                cause = (
+                    "the bucket is paused" if bucket.is_paused else "no replica can coordinate the request"
+                )
+                raise Misrouted(f"{cause}; nothing was done")
+            self._loop.call_later(delay_ms / 1000, self._resubmit, rest)
+        except SadikError as error:
+            for future in rest.futures:
+                self._end(future, error)
+
+    def _resubmit(self, group: _Group) -> None:
+        """Submit the requests that their callers have not cancelled."""
+        self.pending.difference_update([future for future in group.futures if future.done()])
+        group.batch.link()
+        if waiting := [index for index, future in enumerate(group.futures) if not future.done()]:
+            self._submit(group.pick(waiting))
+
+    def _end(self, future: asyncio.Future[bytes], outcome: bytes | Exception) -> None:
+        self.pending.discard(future)
+        settle(future, outcome)

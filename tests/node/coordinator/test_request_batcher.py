@@ -1,0 +1,89 @@
+"""Embedded requests share batches, and end properly when a batch leaves them undone."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sadik.errors import InvalidContext, LimitReached, Unavailable
+from tests.network import in_virtual_time
+from tests.node.cluster import core_cluster
+
+KEYS = [b"key%d" % number for number in range(64)]
+
+
+@in_virtual_time
+async def test_the_puts_of_a_turn_are_one_write():
+    async with core_cluster(3) as cluster:
+        node, engine, counts = cluster.node("n1"), cluster.engines["n1"], []
+        write = engine.write_batch
+        engine.write_batch = lambda count, *rest: counts.append(count) or write(count, *rest)
+        assert all(await asyncio.gather(*(node.put(key, key) for key in KEYS)))
+        assert counts == [64]
+
+
+@pytest.mark.parametrize("has_older_nodes", [False, True])
+@pytest.mark.parametrize("size", [1, 300_000])
+@in_virtual_time
+async def test_each_request_gets_its_own_outcome(size, has_older_nodes):
+    async with core_cluster(5) as cluster:
+        node = cluster.node("n1")
+        node.batches.may_forward_contexts = lambda: not has_older_nodes
+        puts = [node.put(key, key + bytes(size), context) for key in KEYS for context in (b"garbage", None)]
+        outcomes = await asyncio.gather(*puts, return_exceptions=True)
+        assert [*map(type, outcomes)] == [InvalidContext, bytes] * 64
+        reads = await asyncio.gather(*map(node.get, KEYS))
+        assert [read.values for read in reads] == [[key + bytes(size)] for key in KEYS]
+        assert all(
+            await asyncio.gather(
+                *(node.delete(key, read.context) for key, read in zip(KEYS, reads, strict=True))
+            )
+        )
+        assert (node.instruments.forwarded_out.value == 0) == has_older_nodes
+
+
+@in_virtual_time
+async def test_concurrent_puts_of_one_key_become_siblings_up_to_the_limit():
+    async with core_cluster(3, limits={"siblings_max": 20}) as cluster:
+        node, values = cluster.node("n1"), [key + bytes(40_000) for key in KEYS[:22]]
+        outcomes = await asyncio.gather(*(node.put(b"k", value) for value in values), return_exceptions=True)
+        assert [*map(type, outcomes)] == [bytes, *[type(None)] * 19, LimitReached, LimitReached]
+        assert (await node.get(b"k")).values == values[19::-1]
+
+
+@in_virtual_time
+async def test_a_forwarded_request_keeps_its_quorum():
+    async with core_cluster(4) as cluster:
+        *_, third, entry = cluster.preference(b"k")
+        node = cluster.node(entry)
+        await cluster.pass_s(1)
+        cluster.cut(third)
+        context = await node.put(b"k", b"two")
+        with pytest.raises(Unavailable, match="may have been applied"):
+            await node.put(b"k", b"three", context, w=3, timeout_ms=80)
+        assert node.instruments.forwarded_out.value == 2
+
+
+@in_virtual_time
+async def test_a_get_does_not_wait_for_a_silent_coordinator():
+    async with core_cluster(4) as cluster:
+        first, *_, entry = cluster.preference(b"k")
+        await cluster.node(entry).put(b"k", b"v", w=3)
+        cluster.cut(first)
+        assert (await cluster.node(entry).get(b"k", timeout_ms=400)).values == [b"v"]
+
+
+@in_virtual_time
+async def test_a_cancelled_put_is_not_retried():
+    async with core_cluster(1) as cluster:
+        node = cluster.node("n1")
+        bucket = node.buckets.for_write(b"0")
+        bucket.is_held = True
+        node.buckets.update_pause(bucket)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.put(b"k", b"v"), 0.07)
+        bucket.is_held = False
+        node.buckets.update_pause(bucket)
+        assert await node.barrier.requests_ended(200)
+        assert (await node.get(b"k")).values == []
