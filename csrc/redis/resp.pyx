@@ -73,7 +73,7 @@ cdef list NO_ARGUMENTS = []
 NEED_INPUT = 0
 COMMAND = 1
 BATCH_FULL = 2
-ASIDE = 3
+SKIPPED = 3
 FAST_PATH = tuple(FAST_ROWS[i].name.decode() for i in range(ROWS))
 
 cdef enum:
@@ -1107,7 +1107,7 @@ cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs):
         received += lane.received - lane.counted
         lane.counted = lane.received
         if not lane.is_fast:
-            others.append((lane.owner, ASIDE))
+            others.append((lane.owner, SKIPPED))
             continue
         before = batch.count
         try:

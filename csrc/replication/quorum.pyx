@@ -15,16 +15,16 @@ from libc.string cimport memcpy, memset
 from buffers cimport PyBuffer_Release, acquire, require
 from replica_sets cimport (
     IN_ALL, IN_NEXT, IN_NEXT_PRIMARIES, IN_PRIMARIES, MOST_SITES, NOBODY, OF_EACH_SITE, BASE_SETS, LOCAL_SET, SITE_SETS,
-    Local, Replies, Sites, farthest_asked, has, has_pair, is_voter, live_primaries, need_primaries, own_copy, set_needs,
+    Local, Replies, Sites, farthest_asked, has, has_pair, has_quorum, is_voter, live_primaries, need_primaries, own_copy, set_needs,
 )
 from sadik.kernels.native.batch cimport (
-    AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_STAND_IN, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
+    AGAIN_STATUS, AT_ASKING, AT_END, AT_HERE, AT_HERE_BLIND, AT_OTHER, AT_FALLBACK, FAILED_STATUS, NOTHING_STATUS, WRITE_BITS, Batch,
 )
 from updated_keys cimport Updated, is_update, is_updated, mark, mark_updates
 
 FORWARD, WRITE, HINT, READ, MISSING, DISK, SPARE = range(7)
-CLIENT, PEER, READER, SUBSTITUTE, ASKED = range(5)
-SHORT, STRANGE, ASIDE, FAR, UPDATED = 1, 2, 4, 8, 16
+CLIENT, PEER, READER, AS_FALLBACK, ASKED = range(5)
+NO_QUORUM, MISROUTED, HAS_FALLBACKS, CROSS_SITE, HAS_UPDATES = 1, 2, 4, 8, 16
 ALL, PRIMARIES, NEXT, NEXT_PRIMARIES = 1, 2, 4, 8
 LOCAL, EACH = -1, -2
 SITES_MAX = 28
@@ -45,18 +45,18 @@ cdef enum:
     FROM_CLIENT = 0
     FROM_PEER = 1
     FROM_READER = 2
-    FROM_SUBSTITUTE = 3
+    FROM_FALLBACK = 3
     FROM_ASKED = 4
 
     UNCOUNTED = 0
     WAITS = 1
     DECIDED = 2
 
-    FOUND_SHORT = 1
-    FOUND_STRANGE = 2
-    FOUND_ASIDE = 4
-    FOUND_FAR = 8
-    FOUND_UPDATED = 16
+    FOUND_NO_QUORUM = 1
+    FOUND_MISROUTED = 2
+    FOUND_FALLBACKS = 4
+    FOUND_CROSS_SITE = 8
+    FOUND_UPDATES = 16
 
 
 cdef class Table:
@@ -110,7 +110,7 @@ cdef class Table:
         if copied == NULL:
             raise MemoryError
         for i in range(self.partitions):
-            if copied[i].need > N_MAX:
+            if copied[i].needed > N_MAX:
                 PyMem_Free(copied)
                 raise ValueError("a local quorum must be 0 to 16")
         return copied
@@ -290,8 +290,7 @@ cdef class Tally:
             if not short:
                 local = table.local + partition if table.local != NULL else NULL
                 set_needs(replies, 0, &table.sites, local, owners, table.n, w if write else r, pw if write else pr)
-                if is_strict:
-                    need_primaries(replies, 0, owners, asked, table.n)
+                need_primaries(replies, 0, owners, asked, table.n, not write, is_strict)
                 farthest = farthest_asked(replies, self.sets, 0, &table.sites, local, owners, asked, table.n)
                 short = farthest == MOST_SITES
             if write and table.next_n and coordinator != NOBODY:
@@ -299,26 +298,25 @@ cdef class Tally:
                 next_asked = table.next_reachable + partition * table.next_n
                 local = table.next_local + partition if table.next_local != NULL else NULL
                 set_needs(replies, 1, &table.sites, local, next_owners, table.next_n, next_w, next_pw)
-                if is_strict:
-                    need_primaries(replies, 1, next_owners, next_asked, table.next_n)
+                need_primaries(replies, 1, next_owners, next_asked, table.next_n, False, is_strict)
                 short |= farthest_asked(replies, self.sets, 1, &table.sites, local, next_owners, next_asked, table.next_n) == MOST_SITES
             bit = 0
             if short:
-                places[i], bit = AT_END, FOUND_SHORT
+                places[i], bit = AT_END, FOUND_NO_QUORUM
             elif source == FROM_READER:
                 own = has(owners, table.n, table.me) or has(asked, table.n, table.me)
                 places[i] = AT_HERE if own else AT_HERE_BLIND
-            elif source == FROM_SUBSTITUTE or source == FROM_ASKED:
+            elif source == FROM_FALLBACK or source == FROM_ASKED:
                 places[i] = AT_HERE
             elif coordinator != table.me:
                 if source == FROM_PEER:
-                    places[i], bit = AT_END, FOUND_STRANGE
+                    places[i], bit = AT_END, FOUND_MISROUTED
                 else:
                     places[i] = AT_OTHER
             elif has(owners, table.n, table.me):
                 places[i] = AT_HERE
             else:
-                places[i], bit = AT_STAND_IN, FOUND_ASIDE
+                places[i], bit = AT_FALLBACK, FOUND_FALLBACKS
             if is_updated(&self.asking, digests + 16 * i):
                 if places[i] == AT_HERE:
                     if table.nodes > 1:
@@ -331,11 +329,11 @@ cdef class Tally:
                     continue
             found |= bit
             if updates and write and places[i] == AT_HERE:
-                found |= FOUND_UPDATED
+                found |= FOUND_UPDATES
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
             elif farthest > 0:
-                found |= FOUND_FAR
+                found |= FOUND_CROSS_SITE
         return found
 
     # ---- requests ----
@@ -371,7 +369,7 @@ cdef class Tally:
         try:
             for first, stop, table in self.tables:
                 for i in range(first, stop):
-                    if places[i] == AT_END or places[i] == AT_STAND_IN or places[i] == AT_ASKING:
+                    if places[i] == AT_END or places[i] == AT_FALLBACK or places[i] == AT_ASKING:
                         continue
                     partition = table.partition(digests + 16 * i)
                     if places[i] == AT_OTHER:
@@ -429,7 +427,7 @@ cdef class Tally:
                         else:
                             is_spare = table.sites.of[asked[j]] > farthest
                             if asked[j] != owners[j] and not is_spare:
-                                is_spare = 0 < self.replies[i * self.sets].need <= live_primaries(owners, asked, table.n)
+                                is_spare = 0 < self.replies[i * self.sets].needed <= live_primaries(owners, asked, table.n)
                             self.add(
                                 slots, nodes, TO_SPARE if is_spare else TO_READ, asked[j],
                                 -1 if asked[j] == owners[j] else owners[j], sets, i,
@@ -517,7 +515,7 @@ cdef class Tally:
     cdef inline void expect(self, Py_ssize_t i, uint64_t sets) noexcept:
         cdef Replies* replies = self.replies + i * self.sets
         while sets:
-            replies.hope += sets & 1
+            replies.outstanding += sets & 1
             replies += 1
             sets >>= 1
 
@@ -557,8 +555,8 @@ cdef class Tally:
         cdef Replies* replies = self.replies + i * self.sets
         while sets:
             if sets & 1:
-                replies.hope -= 1
-                replies.got += good
+                replies.outstanding -= 1
+                replies.received += good
             replies += 1
             sets >>= 1
 
@@ -573,19 +571,14 @@ cdef class Tally:
     cdef int look(self, Py_ssize_t i, Py_ssize_t run) except -1:
         """Decide an operation if its replies allow it. Only `finish` decides forwarded operations."""
         cdef int place = (<uint8_t*>PyByteArray_AS_STRING(self.batch.places))[i]
-        cdef bint reached = True, lost = False
-        cdef Replies* replies
-        cdef Py_ssize_t k
-        if self.state[i] == DECIDED or place == AT_OTHER or place == AT_STAND_IN or place == AT_ASKING:
+        cdef int outcome
+        if self.state[i] == DECIDED or place == AT_OTHER or place == AT_FALLBACK or place == AT_ASKING:
             return 0
         if place != AT_END:
-            replies = self.replies + i * self.sets
-            for k in range(self.sets):
-                reached &= replies[k].got >= replies[k].need
-                lost |= replies[k].got + replies[k].hope < replies[k].need
-            if not reached and not lost:
+            outcome = has_quorum(self.replies + i * self.sets, self.sets)
+            if outcome < 0:
                 return 0
-            if not reached:
+            if not outcome:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
                 self.missed += 1
         self.waiting -= self.state[i] == WAITS
@@ -624,8 +617,8 @@ cdef class Tally:
             raise IndexError(f"there is no operation {i}")
         replies = self.replies + i * self.sets
         for k in range(self.sets):
-            if replies[k].got < replies[k].need:
-                return 1 << k, replies[k].got, replies[k].need
+            if replies[k].received < replies[k].needed:
+                return 1 << k, replies[k].received, replies[k].needed
         return 0, 0, 0
 
     cpdef undecided(self, index):

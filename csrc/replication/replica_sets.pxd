@@ -19,15 +19,15 @@ cdef enum:
     NOBODY = 0xFFFF
 
 
-cdef struct Replies:    # the counts of one replica set; `hope` counts the replies that may still come
-    int8_t need
-    int8_t got
-    int8_t hope
+cdef struct Replies:    # the counts of one replica set
+    int8_t needed
+    int8_t received
+    int8_t outstanding
 
 
 cdef struct Local:      # the local quorum of one partition
     uint16_t voters     # a bit for each place whose reply counts
-    uint16_t need
+    uint16_t needed
 
 
 cdef struct Sites:
@@ -89,15 +89,15 @@ cdef inline void set_needs(
     cdef int site, copies
     if need == OF_SITE and local == NULL:
         need = <int>(n // 2 + 1)
-    replies[2 * next].need = <int8_t>max(need, 0)
-    replies[2 * next + 1].need = <int8_t>primaries
+    replies[2 * next].needed = <int8_t>max(need, 0)
+    replies[2 * next + 1].needed = <int8_t>primaries
     if need == OF_SITE:
-        replies[LOCAL_SET + next].need = <int8_t>local.need
+        replies[LOCAL_SET + next].needed = <int8_t>local.needed
     for site in range(sites.count if need == OF_EACH_SITE else 0):
         copies = 0
         for j in range(n):
             copies += owners[j] != NOBODY and sites.of[owners[j]] == site
-        replies[SITE_SETS + 2 * site + next].need = <int8_t>(copies // 2 + (copies > 0))
+        replies[SITE_SETS + 2 * site + next].needed = <int8_t>(copies // 2 + (copies > 0))
 
 
 cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py_ssize_t n) noexcept nogil:
@@ -109,12 +109,27 @@ cdef inline int live_primaries(const uint16_t* owners, const uint16_t* asked, Py
 
 
 cdef inline void need_primaries(
-    Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n
+    Replies* replies, int next, const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, bint is_read, bint is_strict
 ) noexcept nogil:
-    """Let no fallback count for a majority while a majority of the primaries is up. Two such quorums always meet."""
-    cdef int majority = <int>(n // 2 + 1)
-    if majority <= live_primaries(owners, asked, n) < n:
-        replies[2 * next + 1].need = <int8_t>max(replies[2 * next + 1].need, min(replies[2 * next].need, majority))
+    """Raise PR or PW to `primaries_needed` of sadik/kernels/reference/quorum_rule.py."""
+    cdef int majority = <int>(n // 2 + 1), live = live_primaries(owners, asked, n)
+    cdef Replies* primaries = &replies[2 * next + 1]
+    if is_read and 0 < live < n:
+        primaries.needed = <int8_t>max(primaries.needed, 1)
+    if is_strict and majority <= live < n:
+        primaries.needed = <int8_t>max(primaries.needed, min(replies[2 * next].needed, majority))
+
+
+cdef inline int has_quorum(const Replies* replies, Py_ssize_t sets) noexcept nogil:
+    """1 if each replica set has its quorum, 0 if one can no longer reach it, or -1 to wait."""
+    cdef Py_ssize_t k
+    cdef int outcome = 1
+    for k in range(sets):
+        if replies[k].received + replies[k].outstanding < replies[k].needed:
+            return 0
+        if replies[k].received < replies[k].needed:
+            outcome = -1
+    return outcome
 
 
 cdef inline int farthest_asked(
@@ -127,7 +142,7 @@ cdef inline int farthest_asked(
     """
     cdef Py_ssize_t j
     cdef int site, there, farthest = -1, live = 0, primaries = 0, voters = 0
-    cdef int need = replies[2 * next].need, need_voters = replies[LOCAL_SET + next].need if sets > LOCAL_SET else 0
+    cdef int need = replies[2 * next].needed, need_voters = replies[LOCAL_SET + next].needed if sets > LOCAL_SET else 0
     cdef bint needs_fallbacks = live_primaries(owners, asked, n) < need
     for site in range(sites.count):
         there = 0
@@ -137,10 +152,10 @@ cdef inline int farthest_asked(
                 primaries += asked[j] == owners[j]
                 voters += (local.voters >> j & 1) if need_voters else 0
                 there += sites.of[owners[j]] == site
-        if sets > SITE_SETS and replies[SITE_SETS + 2 * site + next].need:
-            if there < replies[SITE_SETS + 2 * site + next].need:
+        if sets > SITE_SETS and replies[SITE_SETS + 2 * site + next].needed:
+            if there < replies[SITE_SETS + 2 * site + next].needed:
                 return MOST_SITES
             farthest = -1
-        if farthest < 0 and live >= need and primaries >= replies[2 * next + 1].need and voters >= need_voters:
+        if farthest < 0 and live >= need and primaries >= replies[2 * next + 1].needed and voters >= need_voters:
             farthest = site
     return farthest if farthest >= 0 else MOST_SITES

@@ -67,7 +67,7 @@ def cases(draw: st.DrawFn) -> Case:
     )
 
 
-SOURCES = st.sampled_from([native.CLIENT, native.PEER, native.READER, native.SUBSTITUTE])
+SOURCES = st.sampled_from([native.CLIENT, native.PEER, native.READER, native.AS_FALLBACK])
 NODE = st.integers(0, NODES - 1)
 
 
@@ -204,7 +204,7 @@ def test_operations_are_decided_by_enough_replies_and_at_once(twin, view, case, 
             have[i] |= pairs if one else set()
         told += tally.settle(int32(index), sets, bytes(good))
     others = [index for what, _, _, _, index in shares if what == twin.FORWARD]
-    others.append(int32([i for i in range(batch.count) if batch.places[i] == columns.STAND_IN]))
+    others.append(int32([i for i in range(batch.count) if batch.places[i] == columns.FALLBACK]))
     for index in others:
         told += tally.finish(index)
         told += tally.finish(index)
@@ -243,7 +243,7 @@ def test_a_write_that_cannot_reach_the_next_replicas_is_refused_before_anything_
         case = Case([0, 0], [1, 0], [2], (2, 2, 0, 0), set(), next_quorums)
         batch, _, found = started(twin, view, case, 0, twin.CLIENT)
         refused = next_quorums != (1, 1)
-        assert found == (twin.SHORT if refused else 0)
+        assert found == (twin.NO_QUORUM if refused else 0)
         assert list(batch.places) == [columns.END if refused else columns.HERE, columns.HERE]
 
 
@@ -410,7 +410,11 @@ def test_a_write_waits_for_the_sites_it_names(twin, quorum, answers, decides):
     """The other copies are written all the same, and have no say. It is told whether another site has one."""
     batch, tally, found = started(twin, SITES, Case([0], [1], [1], (1, quorum, 0, 0), set()), 0, twin.CLIENT)
     sets = {node: sets for what, node, _, sets, _ in tally.ask() if what == twin.WRITE}
-    assert (found, sorted(sets), tally.take()) == (0 if quorum == twin.LOCAL else twin.FAR, [1, 2, 3, 4], [])
+    assert (found, sorted(sets), tally.take()) == (
+        0 if quorum == twin.LOCAL else twin.CROSS_SITE,
+        [1, 2, 3, 4],
+        [],
+    )
     told = {node: tally.settle(int32([0]), sets[node]) for node in answers}
     assert {node for node, runs in told.items() if runs} == {decides}
     assert batch.status[0] == columns.OK
@@ -442,15 +446,15 @@ def test_reads_ask_near_replicas_first(twin, quorum, at_once):
 def test_a_quorum_of_a_site_that_cannot_be_had_is_refused(twin):
     """A node elsewhere may keep a hint for a copy, and is none of the site's. ``local`` has its voters."""
     for stand_in, each, local in (
-        (5, twin.SHORT, twin.FAR),
-        (NOBODY, twin.SHORT, twin.FAR),
-        (1, twin.FAR, 0),
+        (5, twin.NO_QUORUM, twin.CROSS_SITE),
+        (NOBODY, twin.NO_QUORUM, twin.CROSS_SITE),
+        (1, twin.CROSS_SITE, 0),
     ):
         view = SITES._replace(reachable=[[0, stand_in, 2, 3, 4]] * 4)
         for quorum, voters, found in (
             (twin.EACH, 0, each),
             (twin.LOCAL, 0b101 | (stand_in == 1) << 1, local),
-            (twin.LOCAL, 0b001, twin.SHORT),
+            (twin.LOCAL, 0b001, twin.NO_QUORUM),
         ):
             case = Case([0, 0], [1, 0], [2], (quorum, quorum, 0, 0), set())
             assert started(twin, view._replace(local=(voters, 2) * 4), case, 0, twin.CLIENT)[2] == found
@@ -499,7 +503,8 @@ def test_a_key_with_two_kinds_of_writes_on_one_address_asks_first(twin):
     ):
         batch, tally = with_update(twin, kinds)
         assert (
-            tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) & ~twin.UPDATED == 0
+            tally.route(0, 4, table_of_three(twin, 1, 1), 2, 2, 0, 0, twin.CLIENT, False) & ~twin.HAS_UPDATES
+            == 0
         )
         assert list(batch.places) == [place] * 3 + [columns.HERE]
 
@@ -514,7 +519,7 @@ def test_all_operations_on_a_key_go_to_its_coordinator_with_a_delete(twin):
     ):
         batch, tally = with_update(twin, (columns.GET, columns.DELETE))
         found = tally.route(0, 3, table_of_three(twin, me), 2, 2, 0, 0, source, False)
-        assert found == (twin.UPDATED if place == columns.HERE else 0)
+        assert found == (twin.HAS_UPDATES if place == columns.HERE else 0)
         assert list(batch.places) == [place] * 2 + [columns.HERE]
 
 

@@ -213,7 +213,7 @@ def test_only_what_is_coordinated_here_is_done(twin):
     """The rest of the batch keeps its statuses, and makes no set."""
     held = versions.event(b"", None, 9, 5, payload=b"held")
     batch = batch_of(twin, [put(b"a"), get(), put(b"b", 1), get(1)])
-    for place in (columns.OTHER, columns.END, columns.STAND_IN, columns.HERE_BLIND):
+    for place in (columns.OTHER, columns.END, columns.FALLBACK, columns.HERE_BLIND):
         batch.places[0] = batch.places[1] = place
         batch.status[0] = batch.status[1] = columns.FAILED
         twin.apply(batch, read_for([0, 0, 1, 1], [(STORED, held), (ABSENT, b"")]), 1, 10, 100, 0)

@@ -70,7 +70,7 @@ def test_a_lane_that_is_not_plain_is_left_to_its_owner(twin: Any) -> None:
     station.lanes[0].is_fast = False
     for lane in station.lanes:
         lane.receive(b"GET a\r\n")
-    assert station.take() == ([1], [1], [(0, twin.ASIDE)], 14)
+    assert station.take() == ([1], [1], [(0, twin.SKIPPED)], 14)
     assert station.lanes[0].buffered() == 7
 
 

@@ -14,7 +14,7 @@ from sadik.kernels.native.resp cimport ClientBuffer, Runs
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
 cdef int _ROUNDS_PER_TURN
-cdef object _NEED_INPUT, _COMMAND, _ASIDE
+cdef object _NEED_INPUT, _COMMAND, _SKIPPED
 
 
 @cython.final

@@ -59,7 +59,7 @@ _LEFT_OVER_MAX: Final = 64
 """If a turn leaves more connections with input, they queue."""
 _NEED_INPUT: Final = resp.NEED_INPUT
 _COMMAND: Final = resp.COMMAND
-_ASIDE: Final = resp.ASIDE
+_SKIPPED: Final = resp.SKIPPED
 
 OtherInputs = list[tuple[RespConnection, int | ProtocolError]]
 """Connections whose next input is no fast-path command, each with the parser's result."""
@@ -415,7 +415,7 @@ class Batcher:
         ended: list[tuple[RespConnection, str]] = []
         for connection, outcome in others:
             result, buffer = outcome, connection.buffer
-            if result == _ASIDE:
+            if result == _SKIPPED:
                 if buffer.waiting:
                     buffer.needs_attention = True
                     connection.note_input(runs.arrived_ns)

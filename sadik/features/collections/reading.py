@@ -291,6 +291,11 @@ class CollectionReader(Feature):
         local = await self._local_copy(named, kind, floor)
         need, live = selection.read_quorum(targets, partition, quorum_sizes.r, by_site)
         got = int(view.me in live and local.shown.is_whole)
+        reachable = selection.live_primaries(targets, partition)
+        if reachable and view.me not in reachable:
+            # The read must hear a primary (``kernels/reference/quorum_rule.py``).
+            need = max(need, got + 1)
+            live += [] if {*reachable} & {*live} else reachable[:1]
         if got < need:
             timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
             primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
@@ -298,12 +303,18 @@ class CollectionReader(Feature):
                 asyncio.ensure_future(self._compare(node, named, local, timeout_ms, node in primaries)): node
                 for node in (view.nodes[number] for number in live if number != view.me)
             }
-            if not await self._wait_for_quorum(asked, primaries, need, got):
+            lacks_primary = bool(reachable) and not (got and view.me in reachable)
+            if not await self._wait_for_quorum(asked, primaries, need, got, lacks_primary):
                 return None
         return local
 
     async def _wait_for_quorum(
-        self, asked: dict[asyncio.Task[bool], NodeId], primaries: set[NodeId], need: int, got: int
+        self,
+        asked: dict[asyncio.Task[bool], NodeId],
+        primaries: set[NodeId],
+        need: int,
+        got: int,
+        lacks_primary: bool,
     ) -> bool:
         """Wait until enough replicas are compared; False if one of them knows a later floor.
 
@@ -320,7 +331,8 @@ class CollectionReader(Feature):
                     if error is None:
                         if not one.result():
                             return False
-                        got += 1
+                        lacks_primary &= node not in primaries
+                        got += not lacks_primary
                     elif isinstance(error, SadikError):
                         reasons.append((node, str(error)))
                     else:

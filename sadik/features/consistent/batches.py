@@ -215,7 +215,7 @@ class ExactBatches:
     def _on_confirmed(
         self, flight: Flight, index: bytes, part: columns.Batch, error: Unavailable | None
     ) -> None:
-        took_ns = self._store.clock.monotonic_ns() - flight.begun_ns
+        took_ns = self._store.clock.monotonic_ns() - flight.started_ns
         self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
         if error is not None:
             unknown, unread = outcome_of(error, wrote=True), outcome_of(error, wrote=False)

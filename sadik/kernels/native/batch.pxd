@@ -35,7 +35,7 @@ cdef enum:
     AT_HERE = 0
     AT_OTHER = 1
     AT_END = 2
-    AT_STAND_IN = 3
+    AT_FALLBACK = 3
     AT_HERE_BLIND = 4
     AT_ASKING = 5
 

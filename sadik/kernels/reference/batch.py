@@ -17,9 +17,35 @@ from sadik.errors import SadikError
 from sadik.kernels.buffers import Buffer
 
 __all__ = [
-    "ADD", "AGAIN", "APPEND", "ASKING", "CLAIM", "CLOCK", "CONTEXTS", "CONTEXT_GET", "CONTEXT_PUT", "DELETE",
-    "END", "FAILED", "GET", "HERE", "HERE_BLIND", "KEY", "LIMIT", "LOOK", "MAKE", "MERGE", "NOTHING", "OK",
-    "OTHER", "SCORE", "SET", "STAND_IN", "UPDATES", "WRITES", "Batch",
+    "ADD",
+    "AGAIN",
+    "APPEND",
+    "ASKING",
+    "CLAIM",
+    "CLOCK",
+    "CONTEXTS",
+    "CONTEXT_GET",
+    "CONTEXT_PUT",
+    "DELETE",
+    "END",
+    "FAILED",
+    "FALLBACK",
+    "GET",
+    "HERE",
+    "HERE_BLIND",
+    "KEY",
+    "LIMIT",
+    "LOOK",
+    "MAKE",
+    "MERGE",
+    "NOTHING",
+    "OK",
+    "OTHER",
+    "SCORE",
+    "SET",
+    "UPDATES",
+    "WRITES",
+    "Batch",
 ]  # fmt: skip
 
 
@@ -103,7 +129,7 @@ OTHER: Final = 1
 """Another node coordinates."""
 END: Final = 2
 """No node coordinates, because the operation's status is final."""
-STAND_IN: Final = 3
+FALLBACK: Final = 3
 """This node coordinates as a fallback for all primaries."""
 HERE_BLIND: Final = 4
 """This node coordinates, but its own copy is missing or unreadable, and does not count."""

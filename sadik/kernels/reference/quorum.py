@@ -1,8 +1,6 @@
 """Quorums of a batch: routes each operation to its nodes, counts their replies, and decides it.
 
-Each operation counts its replies for several *replica sets*: all asked nodes, and the primaries among them. A
-moving partition adds these two sets for its next replicas. A local quorum adds its voters, and ``EACH`` adds
-every site. An operation is decided when each set has its quorum, or when one set can no longer reach it.
+``quorum_rule.py`` has the rule that decides, and explains the *replica sets* in which replies are counted.
 """
 
 from __future__ import annotations
@@ -18,12 +16,12 @@ from sadik.kernels.reference.batch import (
     DELETE,
     END,
     FAILED,
+    FALLBACK,
     HERE,
     HERE_BLIND,
     MAKE,
     NOTHING,
     OTHER,
-    STAND_IN,
     UPDATES,
     WRITES,
     Batch,
@@ -32,6 +30,7 @@ from sadik.kernels.reference.batch import (
     mark_of,
     numbers,
 )
+from sadik.kernels.reference.quorum_rule import has_quorum, primaries_needed
 from sadik.kernels.reference.typed import HASH
 
 # Shares: what a node is asked to do for a batch.
@@ -60,21 +59,21 @@ PEER: Final = 1
 """Another node has forwarded the batch. Its operations are not forwarded again."""
 READER: Final = 2
 """The batch has reads that this node coordinates, whichever nodes store the keys."""
-SUBSTITUTE: Final = 3
+AS_FALLBACK: Final = 3
 """This node coordinates the batch as a fallback for all primaries."""
 ASKED: Final = 4
 """The batch's keys were just read from R replicas (place ASKING). So its reads ask no other node."""
 
 # Bits that ``route`` returns.
-SHORT: Final = 1
+NO_QUORUM: Final = 1
 """Some operations cannot reach their quorum now."""
-STRANGE: Final = 2
+MISROUTED: Final = 2
 """Some operations belong to another coordinator, but may not be forwarded again."""
-ASIDE: Final = 4
+HAS_FALLBACKS: Final = 4
 """This node coordinates some operations as a fallback."""
-FAR: Final = 8
+CROSS_SITE: Final = 8
 """Some operations need a replica in another site for their quorum."""
-UPDATED: Final = 16
+HAS_UPDATES: Final = 16
 """This node coordinates some writes that only the node in ``updaters`` may coordinate."""
 
 # Replica sets, as bits. Pairs of current and next replicas follow: the local voters, and then each site.
@@ -199,7 +198,7 @@ class _Count:
     def __init__(self, run: int) -> None:
         self.run = run
         count = _SITE_SETS + 2 * SITES_MAX
-        self.need, self.got, self.hope = [0] * count, [0] * count, [0] * count
+        self.needed, self.received, self.outstanding = [0] * count, [0] * count, [0] * count
         self.waits = self.decided = False
 
 
@@ -254,14 +253,11 @@ class Tally:
         a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
         status AGAIN if no primary can take them in a batch. So do all on a key whose update is held back.
 
-        While most primaries of an updated key are up, only they count for a majority. With several sites that
-        holds for every key.
-
         Args:
             are_updates: All operations belong to updates, whatever their kinds.
             next_w, next_pw: Replies to a write that are needed from the next replicas.
         Returns:
-            The bits SHORT, STRANGE, ASIDE, FAR and UPDATED. A refused operation has END and FAILED.
+            The bits NO_QUORUM to HAS_UPDATES. A refused operation has END and FAILED.
         """
         batch, found = self.batch, 0
         batch._check_stretch(first, stop)
@@ -287,15 +283,13 @@ class Tally:
             if self._knows_enough and not write:
                 batch.places[i] = HERE
                 continue
-            need, partition = self._counts[i].need, table._partition(batch.digest(i))
+            need, partition = self._counts[i].needed, table._partition(batch.digest(i))
             coordinator = self._coordinator_of(i, table)
             if coordinator != _NOBODY:
-                _set_needs(need, 0, table, partition, *((w, pw) if write else (r, pr)))
+                is_strict = updates or any(table._site)
+                _set_needs(need, 0, table, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
-                    _set_needs(need, 1, table, partition, next_w, next_pw)
-                if updates or any(table._site):
-                    _need_primaries(need, 0, *table._replicas[partition])
-                    _need_primaries(need, 1, *table._next_replicas[partition])
+                    _set_needs(need, 1, table, partition, next_w, next_pw, False, is_strict)
             place, bit = _place(table, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
@@ -306,11 +300,11 @@ class Tally:
                     batch.places[i], batch.status[i] = END, AGAIN
                     continue
             batch.places[i] = place
-            found |= bit | UPDATED * (updates and write and place == HERE)
+            found |= bit | HAS_UPDATES * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
             elif _farthest_asked(need, 0, table, partition):
-                found |= FAR
+                found |= CROSS_SITE
         return found
 
     def _coordinator_of(self, i: int, table: Table) -> int:
@@ -349,7 +343,7 @@ class Tally:
             for i in range(first, stop):
                 for share in self._shares_of(i, table, pending):
                     shares.setdefault(share, []).append(i)
-                    _count(self._counts[i].hope, share[3], 1)
+                    _count(self._counts[i].outstanding, share[3], 1)
         for i in range(self.batch.count):
             self._decide(i)
         return [(*share, bytes(column_of("i", index))) for share, index in shares.items()]
@@ -358,7 +352,7 @@ class Tally:
         """The nodes that operation ``i`` involves, and the replica sets in which each one's answer counts."""
         batch, count, me = self.batch, self._counts[i], table.me
         partition = table._partition(batch.digest(i))
-        if batch.places[i] in (END, STAND_IN, ASKING):
+        if batch.places[i] in (END, FALLBACK, ASKING):
             return []
         if batch.places[i] == OTHER:
             return [(FORWARD, self._coordinator_of(i, table), -1, 0)]
@@ -369,7 +363,7 @@ class Tally:
         self.reads += not write
         if not batch.set(i) if write else batch.status[i] > NOTHING or self._knows_enough:
             # The own replica has refused it, has nothing to write, or knows the answer.
-            count.need = [0] * len(count.need)
+            count.needed = [0] * len(count.needed)
             return []
         shares = []
         owners, asked = table._replicas[partition]
@@ -388,10 +382,10 @@ class Tally:
             if write and pending:
                 shares.append((DISK, table.nodes, -1, own))
             else:
-                _count(count.got, own, 1)
+                _count(count.received, own, 1)
         now = list(zip(owners, asked, strict=True))
         following = list(zip(next_owners, next_asked, strict=True))
-        farthest = SITES_MAX if write else _farthest_asked(count.need, 0, table, partition)
+        farthest = SITES_MAX if write else _farthest_asked(count.needed, 0, table, partition)
         for owner, node in now:
             sets = ALL | NEXT * ((owner, node) in following)
             if node == me:
@@ -405,7 +399,7 @@ class Tally:
             what = READ if table._site[node] <= farthest else SPARE
             if not is_primary and what == READ:
                 live = sum(one == other != _NOBODY for one, other in now)
-                what = SPARE if 0 < count.need[0] <= live else READ
+                what = SPARE if 0 < count.needed[0] <= live else READ
             if write:
                 what = WRITE if is_primary else HINT
             shares.append((what, node, -1 if is_primary else owner, sets))
@@ -447,8 +441,8 @@ class Tally:
             raise ValueError(f"good has {len(marks)} bytes, {len(chosen)} are needed")
         for i, mark in zip(chosen, marks, strict=False):
             self.batch._check_index(i)
-            _count(self._counts[i].hope, sets, -1)
-            _count(self._counts[i].got, sets, mark != 0)
+            _count(self._counts[i].outstanding, sets, -1)
+            _count(self._counts[i].received, sets, mark != 0)
             self._decide(i)
         return self.take()
 
@@ -456,12 +450,12 @@ class Tally:
         """Decide an operation if that can be done."""
         count = self._counts[i]
         place = self.batch.places[i]
-        if count.decided or place in (OTHER, STAND_IN, ASKING):
+        if count.decided or place in (OTHER, FALLBACK, ASKING):
             return
-        lacking = [need - got for got, need in zip(count.got, count.need, strict=True)]
-        if place != END and max(lacking) > 0:
-            if all(lack <= hope for lack, hope in zip(lacking, count.hope, strict=True)):
-                return
+        outcome = place == END or has_quorum(count.needed, count.received, count.outstanding)
+        if outcome is None:
+            return
+        if not outcome:
             self.batch.status[i] = FAILED
             self.missed += 1
         count.decided = True
@@ -494,7 +488,7 @@ class Tally:
         """The first replica set that lacks replies: (set, replies received, replies needed), or zeros."""
         self.batch._check_index(i)
         count = self._counts[i]
-        for which, (got, need) in enumerate(zip(count.got, count.need, strict=True)):
+        for which, (got, need) in enumerate(zip(count.received, count.needed, strict=True)):
             if got < need:
                 return 1 << which, got, need
         return 0, 0, 0
@@ -522,29 +516,27 @@ def _is_update(batch: Batch, i: int) -> bool:
 
 
 def _set_needs(
-    need: list[int], following: int, table: Table, partition: int, wanted: int, primaries: int
+    need: list[int],
+    following: int,
+    table: Table,
+    partition: int,
+    wanted: int,
+    primaries: int,
+    is_read: bool,
+    is_strict: bool,
 ) -> None:
     """Record the quorum needed from the current replicas, or from the ``following`` ones."""
-    owners, _ = (table._next_replicas if following else table._replicas)[partition]
+    owners, asked = (table._next_replicas if following else table._replicas)[partition]
     if wanted == LOCAL and not table._local[following]:
         wanted = len(owners) // 2 + 1
+    live = sum(node == owner != _NOBODY for node, owner in zip(asked, owners, strict=True))
+    primaries = primaries_needed(primaries, wanted, len(owners), live, is_read=is_read, is_strict=is_strict)
     need[2 * following : 2 * following + 2] = max(wanted, 0), primaries
     if wanted == LOCAL:
         need[_LOCAL_SET + following] = table._local[following][partition][1]
     elif wanted == EACH:
         for site, copies in Counter(table._site[owner] for owner in owners if owner != _NOBODY).items():
             need[_SITE_SETS + 2 * site + following] = copies // 2 + 1
-
-
-def _need_primaries(need: list[int], following: int, owners: list[int], asked: list[int]) -> None:
-    """Let no fallback count for a majority while a majority of the primaries is up."""
-    majority = len(owners) // 2 + 1
-    if (
-        majority
-        <= sum(node == owner != _NOBODY for node, owner in zip(asked, owners, strict=True))
-        < len(owners)
-    ):
-        need[2 * following + 1] = max(need[2 * following + 1], min(need[2 * following], majority))
 
 
 def _farthest_asked(need: list[int], following: int, table: Table, partition: int) -> int:
@@ -575,11 +567,11 @@ def _place(table: Table, partition: int, coordinator: int, need: list[int], sour
     if coordinator == _NOBODY or SITES_MAX in [
         _farthest_asked(need, one, table, partition) for one in (0, 1)
     ]:
-        return END, SHORT
+        return END, NO_QUORUM
     if source == READER:
         return (HERE if table.me in owners + asked else HERE_BLIND), 0
-    if source in (SUBSTITUTE, ASKED):
+    if source in (AS_FALLBACK, ASKED):
         return HERE, 0
     if coordinator != table.me:
-        return (END, STRANGE) if source == PEER else (OTHER, 0)
-    return (HERE, 0) if table.me in owners else (STAND_IN, ASIDE)
+        return (END, MISROUTED) if source == PEER else (OTHER, 0)
+    return (HERE, 0) if table.me in owners else (FALLBACK, HAS_FALLBACKS)

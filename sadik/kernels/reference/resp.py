@@ -49,11 +49,11 @@ from sadik.kernels.reference.resp_fast_path import (
 )
 
 __all__ = [
-    "ASIDE",
     "BATCH_FULL",
     "COMMAND",
     "FAST_PATH",
     "NEED_INPUT",
+    "SKIPPED",
     "ClientBuffer",
     "Parser",
     "ReadyQueue",
@@ -81,7 +81,7 @@ BATCH_FULL: Final = 2
 """The next operation finds no room: run the batch, and pull into another."""
 
 # A further result of ``take_fast``.
-ASIDE: Final = 3
+SKIPPED: Final = 3
 """The client buffer was skipped, because its connection pulls the commands itself."""
 
 LINE_BYTES_MAX = 65536
@@ -617,7 +617,7 @@ def take_fast(
     """Pull the fast-path commands of all client buffers into one batch, and add their runs to ``runs``.
 
     Returns:
-        The connections that need more work, each with BATCH_FULL, COMMAND, ASIDE or its ProtocolError. Then
+        The connections that need more work, each with BATCH_FULL, COMMAND, SKIPPED or its ProtocolError. Then
         the bytes that all buffers have received since they were last taken.
     Cost: about 100 ns per client besides its operations.
     """
@@ -626,7 +626,7 @@ def take_fast(
     for lane in lanes:
         received += lane.received - lane._counted
         lane._counted = lane.received
-        result: int | ProtocolError = ASIDE
+        result: int | ProtocolError = SKIPPED
         if lane.is_fast:
             before = batch.count
             try:

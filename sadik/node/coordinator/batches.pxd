@@ -10,7 +10,7 @@ from sadik.node.coordinator.quorum_tracker cimport QuorumTracker
 from sadik.node.coordinator.touched cimport TouchedKeys
 from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
-cdef int _REFUSED, _ASIDE, _FAR, _UPDATED, _HERE, _OTHER, _ASKING
+cdef int _REFUSED, _HAS_FALLBACKS, _CROSS_SITE, _HAS_UPDATES, _HERE, _OTHER, _ASKING
 cdef int64_t _TIMEOUT_MS_MAX
 cdef object _CLIENT, _ASKED
 

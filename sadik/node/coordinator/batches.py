@@ -71,10 +71,10 @@ _ASKED: Final = quorum.ASKED
 _HERE: Final = columns.HERE
 _OTHER: Final = columns.OTHER
 _ASKING: Final = columns.ASKING
-_REFUSED: Final = quorum.SHORT | quorum.STRANGE
-_ASIDE: Final = quorum.ASIDE
-_FAR: Final = quorum.FAR
-_UPDATED: Final = quorum.UPDATED
+_REFUSED: Final = quorum.NO_QUORUM | quorum.MISROUTED
+_HAS_FALLBACKS: Final = quorum.HAS_FALLBACKS
+_CROSS_SITE: Final = quorum.CROSS_SITE
+_HAS_UPDATES: Final = quorum.HAS_UPDATES
 
 
 class Batches:
@@ -275,7 +275,7 @@ class Batches:
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)
             # These come last, because their answers may come at once and join the values of ``_apply``.
-            if found & _ASIDE:
+            if found & _HAS_FALLBACKS:
                 self._run_as_fallback(flight)
             if flight.batch.has_place(_ASKING):
                 self._run_updates(flight)
@@ -327,11 +327,18 @@ class Batches:
             routed = flight.tally.route(
                 span.first, span.stop, table, r, w, pr, pw, source, flight.are_updates, next_w, next_pw
             )
-            if source == _CLIENT and not routed & _FAR and options is None and flight.batch.has_place(_OTHER):
-                direct_reads.choose(flight, span, self.routes, self._store)
+            if (
+                source == _CLIENT
+                and not routed & _CROSS_SITE
+                and options is None
+                and flight.batch.has_place(_OTHER)
+            ):
+                direct_reads.choose(
+                    flight, span, self.routes, self._store, self.quorums.differences.large_buckets
+                )
             found |= routed
-        flight.is_far |= found & _FAR != 0
-        if found & _UPDATED:
+        flight.is_far |= found & _CROSS_SITE != 0
+        if found & _HAS_UPDATES:
             flight.routes = self.routes
         if found & _REFUSED:
             refused = refusals.set_refusal_errors(
@@ -364,7 +371,7 @@ class Batches:
         except StorageError as error:
             self._fail_writes(flight, source, error)
             ticket = 0
-        flight.began = self._store.applied_at
+        flight.applied_at = self._store.applied_at
         return ticket
 
     def _fail_writes(self, flight: Flight, source: int, error: StorageError) -> None:
@@ -394,10 +401,10 @@ class Batches:
 
     def _run_as_fallback(self, flight: Flight) -> None:
         """Run the operations none of whose primaries can be reached, on the hints that this node keeps."""
-        part = self._part_of(flight, _with_place(flight.batch, columns.STAND_IN))
+        part = self._part_of(flight, _with_place(flight.batch, columns.FALLBACK))
         self._store.lay_out(part.batch)
         part.is_fallback = True
-        self.route(part, quorum.SUBSTITUTE)
+        self.route(part, quorum.AS_FALLBACK)
         self.ask(part, self._fallback.apply(part, self.view))
 
     def _retry_misrouted(self, now_ns: int) -> None:

@@ -47,6 +47,7 @@ class DivergentReads:
         policy: ReadRepair | None,
     ) -> None:
         self._policy = None if policy is None else PolicyGuard(policy)
+        self.large_buckets: dict[bytes, int] = {}
         self._store = store
         self._now_ns = store.clock.monotonic_ns
         self._peers = peers
@@ -67,6 +68,7 @@ class DivergentReads:
             flight.reasons.append((request.node, "its answer is malformed"))
             return bytes(count)
         if flight.fetched is not None:
+            direct_reads.note_sizes(flight, count, len(payload), self.large_buckets)
             found = direct_reads.take_first_answers(flight, request.index, found)
         if not found:
             return None
@@ -100,7 +102,7 @@ class DivergentReads:
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
             return 0
-        return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.begun_ns) // 1_000_000 - 1)
+        return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
 
     def answer_direct(self, flight: Flight, runs: list[int]) -> None:
         direct_reads.answer_direct(flight, runs, self._store)

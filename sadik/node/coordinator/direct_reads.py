@@ -26,6 +26,7 @@ from sadik.storage.engine import ABSENT, DIGEST_BYTES
 _DIRECT_READS_MIN: Final = 8
 """Fewer reads reach few coordinators, so forwarding them takes hardly more messages."""
 _MEAN_BYTES_MAX: Final = 2048
+_AVOID_NS: Final = 10_000_000_000
 
 # The compiled module keeps these numbers where no lookup is needed.
 _OTHER: Final = columns.OTHER
@@ -37,13 +38,21 @@ Differences = list[tuple[int, int, bytes]]
 """The result of ``packets.decode_differences``."""
 
 
-def choose(flight: Flight, span: BatchSpan, routes: Routes, store: Store) -> None:
-    """Keep the reads of a bucket at this node, if routing has given them to other nodes."""
+def choose(flight: Flight, span: BatchSpan, routes: Routes, store: Store, avoided: dict[bytes, int]) -> None:
+    """Keep the reads of a bucket at this node, if routing has given them to other nodes.
+
+    Args:
+        avoided: By bucket, the monotonic time until which its reads are forwarded (``note_sizes``).
+    """
     batch = flight.batch
     if batch.count - batch.writes < _DIRECT_READS_MIN or flight.stored is None:
         return
     is_direct = routes.direct_partitions(span.bucket)
-    if not is_direct or not _has_small_records(store, span.bucket):
+    if (
+        not is_direct
+        or flight.started_ns < avoided.get(span.bucket.name, 0)
+        or not _has_small_records(store, span.bucket)
+    ):
         return
     places, kinds, digests, held = batch.places, batch.kinds, batch.digests, bytes(flight.stored.status)
     shift, first = 16 - routes.view.partition_bits, 0
@@ -58,7 +67,7 @@ def choose(flight: Flight, span: BatchSpan, routes: Routes, store: Store) -> Non
             if kinds[i] & _WRITES or (places[i] == _OTHER and held[i] != _ABSENT):
                 chosen = []
         if chosen and flight.fetched is None:
-            flight.fetched, flight.began = {}, stamp_at(store.clock.wall_ms())
+            flight.fetched, flight.applied_at = {}, stamp_at(store.clock.wall_ms())
         for i in chosen:
             places[i] = columns.HERE_BLIND
         first = stop
@@ -69,6 +78,14 @@ def _has_small_records(store: Store, bucket: Bucket) -> bool:
     engine, keys, elements = store.engine, bucket.space, bucket.space | ELEMENTS
     size = engine.count_bytes(keys) + engine.count_bytes(elements)
     return size <= _MEAN_BYTES_MAX * (1 + engine.count(keys) + engine.count(elements))
+
+
+def note_sizes(flight: Flight, reads: int, reply_bytes: int, avoided: dict[bytes, int]) -> None:
+    """Forward a bucket's reads for a while after a large reply. Its local share may be empty or untypical."""
+    if reply_bytes > _MEAN_BYTES_MAX * reads:
+        for span in flight.batch.spans:
+            if span.bucket.stored or len(flight.batch.spans) == 1:
+                avoided[span.bucket.name] = flight.started_ns + _AVOID_NS
 
 
 def take_first_answers(flight: Flight, index: bytes, found: Differences) -> Differences:

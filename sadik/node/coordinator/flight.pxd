@@ -8,14 +8,14 @@ from sadik.kernels.native.quorum cimport Tally
 @cython.final
 cdef class Flight:
     cdef public Batch batch
-    cdef public object stops, done, options, stored, began, deferred, shown
-    cdef public bint is_fallback, is_far, is_part, is_internal, are_updates
+    cdef public object stops, done, options, stored, applied_at, deferred, shown
+    cdef public bint is_counted, is_fallback, is_far, is_part, is_internal, are_updates
     cdef public Py_ssize_t open, size
     cdef public dict fetched, merged, theirs
     cdef public list answered, reasons, held_runs
     cdef public object routes
     cdef public Tally tally
-    cdef public int64_t started_ns, begun_ns, deadline_ns
+    cdef public int64_t started_ns, deadline_ns
 
 
 @cython.final

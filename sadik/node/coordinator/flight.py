@@ -43,11 +43,11 @@ class Flight:
 
     Attributes:
         stops: The end of each run. A run is the operations that one client, or one node, has sent.
-        started_ns: Monotonic time. It becomes 0 once the metrics have counted the batch as decided.
-        begun_ns: The same time, which stays.
+        started_ns: Monotonic time.
+        is_counted: The metrics have counted the batch as decided.
         options: Those of the request; None leaves all to the buckets.
         stored: The sets that this node had before the batch; None if only writes needed them.
-        began: The time at which the local replica did its part, as a stamp; 0 if it has no part.
+        applied_at: The timestamp at which the local replica did its part; 0 if it has no part.
         is_fallback: This node is none of the primaries, so it writes hints.
         is_far: Some quorum needs a replica in another site.
         is_part: The answers go into another batch, which repeats misrouted operations.
@@ -78,12 +78,13 @@ class Flight:
         self.batch = batch
         self.stops = stops
         self.done = done
-        self.started_ns = self.begun_ns = started_ns
+        self.started_ns = started_ns
+        self.is_counted = False
         self.deadline_ns = deadline_ns
         self.options = options
         self.tally = quorum.Tally(batch, stops)
         self.stored: ReadBatch | None = None
-        self.began = 0
+        self.applied_at = 0
         self.is_fallback = self.is_far = self.is_part = self.is_internal = self.are_updates = False
         self.open = self.size = 0
         self.deferred: DeferredReads | None = None

@@ -1,6 +1,7 @@
 """Batches that wait for their quorums: send each node its share, count the replies, and answer.
 
-Kernels do the work for each operation. Here is one step for each node that is asked.
+This file has the steps for each node. A kernel counts the replies to each operation, and compares them with R
+or W in ``has_quorum`` (``kernels/reference/quorum_rule.py``).
 
 - *Send*: each node gets one message with the sets to store, and one with the reads to compare. Reads ask
   other sites and fallbacks only if the near primaries are too few, or do not answer. A primary that is down,
@@ -428,7 +429,7 @@ class QuorumTracker:
             refusals.set_quorum_errors(flight, self.view, runs)
         if flight.merged and not flight.is_internal and not self.differences.show(flight, runs, self.decide):
             return
-        if not tally.waiting and flight.started_ns:
+        if not tally.waiting and not flight.is_counted:
             seconds = (monotonic_ns(self._clock) - flight.started_ns) / 1e9
             reads, writes = tally.reads, tally.writes
             self._done.value += reads + writes - missed
@@ -439,7 +440,7 @@ class QuorumTracker:
             if writes:
                 self._write_seconds.observe(seconds, writes)
             # Other nodes coordinate, and count, the operations that are still open.
-            flight.started_ns = 0
+            flight.is_counted = True
         self.hand_out(flight, runs)
 
     def hand_out(self, flight: Flight, runs: list[int]) -> None:

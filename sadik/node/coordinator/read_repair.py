@@ -88,7 +88,7 @@ def learn_differences(
             if (
                 readable
                 and has_copy
-                and _is_in_step(one, flight.before(i), store.actor, flight.began, underway)
+                and _is_in_step(one, flight.before(i), store.actor, flight.applied_at, underway)
             ):
                 continue
             known = flight.merged.get(i) or flight.after(i)
@@ -137,7 +137,7 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
     if shown is None or not late:
         return False
     newest = versions.stamp_max(shown) if shown else 0
-    if not any(newest < stamp < flight.began for _, stamp in versions.context(late)):
+    if not any(newest < stamp < flight.applied_at for _, stamp in versions.context(late)):
         return False
     flight.shown[i] = None
     return True

@@ -9,7 +9,7 @@ from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
 
 cdef object _PEER, _READER
-cdef int _STRANGE, _SHORT, _HERE, _END
+cdef int _MISROUTED, _NO_QUORUM, _HERE, _END
 
 
 @cython.final

@@ -52,8 +52,8 @@ News = dict[int, bytes]
 # The compiled module keeps these numbers where no lookup is needed.
 _PEER: Final = quorum.PEER
 _READER: Final = quorum.READER
-_STRANGE: Final = quorum.STRANGE
-_SHORT: Final = quorum.SHORT
+_MISROUTED: Final = quorum.MISROUTED
+_NO_QUORUM: Final = quorum.NO_QUORUM
 _HERE: Final = columns.HERE
 _END: Final = columns.END
 
@@ -288,10 +288,10 @@ class Updates:
             )
             flight.is_fallback, flight.are_updates = part is foreign, is_update
             found = batches.route(flight, _PEER)
-            if found & _STRANGE:
+            if found & _MISROUTED:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.health.trouble or Misrouted(text))
-            if found & _SHORT:
+            if found & _NO_QUORUM:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
             flights.append((flight, part))
         for number, (flight, part) in enumerate(flights):

@@ -102,3 +102,19 @@ def test_large_values_come_from_one_replica():
             assert one.node("n1").instruments.forwarded_out.value == len(foreign_keys(one))
 
     run(story())
+
+
+def test_a_large_reply_stops_direct_reads_although_the_local_records_are_small():
+    async def story():
+        async with cluster(5) as one:
+            keys, forwarded = foreign_keys(one)[:16], one.node("n1").instruments.forwarded_out
+            await fill(one, bytes(200_000), keys)
+            for expected in (0, 16, 32):
+                assert await one.connect("n1").call(b"MGET", *keys) == resp.bulk_array([bytes(200_000)] * 16)
+                assert forwarded.value == expected
+            await fill(one, b"v", keys)
+            await one.pass_s(10)
+            await one.connect("n1").call(b"MGET", *keys)
+            assert forwarded.value == 32
+
+    run(story())
