@@ -1,11 +1,11 @@
 """Routing and retries of the client: chooses the node for each request, and handles its failure.
 
-The layout is asked for once in ``refresh_interval_ms`` from a random node, and at once after a node is
-unreachable, refuses or stays silent (client-driven coordination, Dynamo 6.4). Requests go straight to a
-primary of their key: reads to the one that has been the fastest, writes to the one that answered the read
-whose context they bring (Dynamo 5), else to the first. Any node takes any request, so a layout that is old,
-or none at all, costs a hop and nothing else. In an exact bucket reads go to the first primary, too, because
-that node usually owns the partition.
+The nodes decide where requests belong: the layout lists the preferred nodes of each partition, for this
+bucket and the client's site (client-driven coordination, Dynamo 6.4). Among these, a read goes to the
+fastest, a write to the one that answered its read (Dynamo 5), and any other request to the first.
+
+The layout comes from a random node of the site every ``refresh_interval_ms``, and at once after a failure.
+Any node of the site takes any request, so an old layout costs only a hop.
 
 Reads are retried within the call's deadline. So are writes that surely were not applied, because nothing was
 sent or the node refused them. A write that was sent and not answered is reported as unknown, at the latest at
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -65,6 +66,7 @@ class Operation:
         tried: Nodes asked in this round.
         key: It decides the partition in a bucket with tags or slots.
         may_be_old: Any replica of an exact bucket answers this read by itself.
+        options: The option words of a get or put; None for other commands.
     """
 
     digest: bytes
@@ -76,6 +78,7 @@ class Operation:
     tried: list[Address] = field(default_factory=list)
     key: bytes = b""
     may_be_old: bool = False
+    options: Sequence[bytes] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +126,7 @@ class Cluster:
         self._greeting = greeting
         self._entropy = entropy
         self._seeds = list(dict.fromkeys(seeds))
+        self._site = ""
         self._refresher: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which the client was opened. Its connections work in no other loop."""
@@ -134,6 +138,8 @@ class Cluster:
         self._pools = {seed: self._pool(seed) for seed in self._seeds}
         self._retired: list[Pool] = []
         self._routes: Routes | None = None
+        # The pool of each node of the layout, unless it is down or demoted.
+        self._usable: list[Pool | None] = []
         self.is_exact = self.has_resolver = False
         self._surprised = asyncio.Event()
         self._requests = self._retries = self._unknown = self.stale = 0
@@ -187,7 +193,8 @@ class Cluster:
 
     def apart(self) -> Cluster:
         """A cluster with the same nodes and settings, and with connections of its own. It is not open yet."""
-        return Cluster(list(self._pools), self._greeting, self.limits, self._entropy)
+        seeds = sorted(self._pools, key=lambda address: self._pools[address].site != self._site)
+        return Cluster(seeds, self._greeting, self.limits, self._entropy)
 
     # Opening and closing.
 
@@ -292,6 +299,8 @@ class Cluster:
                 for pool, group in groups.items():
                     tasks.create_task(self._ask(pool, group, until))
         again = [operation for operation in operations if self._should_retry(operation)]
+        if not again:
+            return again, False
         enough = min(_INSTANT_TRIES, len(self._pools))
         return again, any(
             len(operation.tried) >= enough or isinstance(operation.failure, Overloaded) for operation in again
@@ -301,10 +310,12 @@ class Cluster:
         for operation in group:
             operation.tried.append(pool.address)
         # Reads and writes never come in one call.
-        writes = group[0].writes
+        writes, options = group[0].writes, group[0].options
+        # A strongly consistent bucket runs the writes of a connection one after another.
+        pipelined = options is not None and not options and not (writes and self.is_exact)
         try:
             requests = [operation.request for operation in group]
-            replies = await pool.exchange(requests, until=until, writes=writes)
+            replies = await pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
         except InvalidRequest as refused:
             for operation in group:
                 operation.reply, operation.failure = None, refused
@@ -313,6 +324,9 @@ class Cluster:
             self._record_reply(operation, reply, until)
 
     def _record_reply(self, operation: Operation, reply: object, until: float) -> None:
+        if not isinstance(reply, (Lost, ErrorReply)):
+            operation.reply, operation.failure = reply, None
+            return
         late = asyncio.get_running_loop().time() >= until
         if late and isinstance(reply, Lost) and not reply.sent and operation.failure is not None:
             # This attempt had no time, so the error of the previous one is kept.
@@ -320,12 +334,10 @@ class Cluster:
         operation.reply = reply
         if isinstance(reply, ErrorReply):
             operation.failure = failure_of(reply)
-        elif isinstance(reply, Lost):
+        else:
             maybe_applied = operation.writes and reply.sent
             text = f"{reply.reason}; the write {MAYBE_APPLIED}" if maybe_applied else reply.reason
             operation.failure = Unavailable(text, maybe_applied=maybe_applied)
-        else:
-            operation.failure = None
         if isinstance(operation.failure, Unavailable) and not isinstance(operation.failure, TooManyRequests):
             self._surprised.set()
         if operation.writes and getattr(operation.failure, "maybe_applied", False):
@@ -351,38 +363,49 @@ class Cluster:
     # The choice of a node.
 
     def _choose(self, operation: Operation) -> Pool:
-        """The best node for an operation: not yet tried in this round, not failing, a primary, fast."""
-        if len(operation.tried) >= len(self._pools):
-            operation.tried.clear()
-        now = asyncio.get_running_loop().time()
-        places = self._primaries(operation)
-        is_for_owner = self.is_exact and not operation.may_be_old
-        primaries: list[tuple[tuple[bool, bool, float], Pool]] = []
-        for position, place in enumerate(places):
-            pool = None if place.address is None else self._pools.get(place.address)
-            if pool is None or pool.address in operation.tried:
-                continue
-            if is_for_owner:
-                preference = float(position)
-            elif not operation.writes:
-                preference = (pool.latency_s + _UNMEASURED_LATENCY_S) * (1 + pool.in_flight)
-            else:
-                preference = -1.0 if place.hint == operation.hint else float(position)
-            primaries.append(((pool.shunned(now), not place.up, preference), pool))
-        if primaries:
-            (shunned, down, _), best = min(primaries, key=lambda item: item[0])
-            if not shunned and not down:
+        """Return the best preferred node that works and is untried, or else any node that can forward."""
+        tried, routes, now = operation.tried, self._routes, asyncio.get_running_loop().time()
+        if len(tried) >= len(self._pools):
+            tried.clear()
+        is_local = routes is not None and (routes.is_local or b"local" in (operation.options or ()))
+        if routes is not None:
+            is_for_leader = self.is_exact and not operation.may_be_old
+            best, least = None, math.inf
+            for number in routes.preferred_for(self._greeting.bucket, operation.key, operation.digest):
+                pool = self._usable[number]
+                if (
+                    pool is None
+                    or pool.address in tried
+                    or pool.shunned(now)
+                    or (is_local and pool.site != self._site)
+                ):
+                    continue
+                if is_for_leader or (
+                    operation.writes and operation.hint in (None, routes.places[number].hint)
+                ):
+                    return pool
+                cost = (
+                    0 if operation.writes else (pool.latency_s + _UNMEASURED_LATENCY_S) * (1 + pool.in_flight)
+                )
+                if cost < least:
+                    best, least = pool, cost
+            if best is not None:
                 return best
-        known = {place.address for place in self._places() if place.up}
-        others = [
-            ((pool.shunned(now), pool.address not in known, pool.in_flight, number), pool)
-            for number, pool in enumerate(self._pools.values())
-            if pool.address not in operation.tried
-        ]
-        return min(others, key=lambda item: item[0])[1]
 
-    def _places(self) -> Sequence[NodeAddress]:
-        return () if self._routes is None else self._routes.places
+        def rank(pool: Pool) -> tuple[int, ...]:
+            is_shunned, is_remote = pool.shunned(now), pool.site != self._site
+            # A local request leaves its site only if no node there responds.
+            leaves = is_local and (is_remote or is_shunned)
+            return (
+                leaves,
+                tried.count(pool.address),
+                is_shunned,
+                pool not in self._usable,
+                is_remote,
+                pool.in_flight,
+            )
+
+        return min(self._pools.values(), key=rank)
 
     def _primaries(self, operation: Operation) -> list[NodeAddress]:
         if self._routes is None:
@@ -423,15 +446,15 @@ class Cluster:
             await asyncio.sleep(_REFRESH_PAUSE_S)
 
     async def _refresh(self, until: float) -> str | None:
-        """Ask nodes for the layout in random order. Returns None, or the reason why no node has answered.
+        """Ask for the layout, first at the seeds. Returns None, or the reason why no node has answered.
 
         Raises:
             InvalidRequest: A node refuses the log-in or the bucket.
         """
         reason: str | None = None
         now = asyncio.get_running_loop().time()
-        candidates = sorted(self._shuffled(self._pools.values()), key=lambda pool: pool.shunned(now))
-        for pool in candidates:
+        pools = list(self._pools.values()) if self._routes is None else self._shuffled(self._pools.values())
+        for pool in sorted(pools, key=lambda pool: (pool.shunned(now), pool.site != self._site)):
             (reply,) = await pool.exchange([encode([b"SADIK.LAYOUT"])], until=until, writes=False)
             if isinstance(reply, Lost):
                 reason = reply.reason
@@ -443,7 +466,7 @@ class Cluster:
                 reason = f"{pool.address} answers: {reply.text}"
             else:
                 try:
-                    self._adopt(Routes.decode(reply))
+                    self._adopt(Routes.decode(reply), pool)
                 except ProtocolError as error:
                     reason = f"{pool.address}: {error}"
                 else:
@@ -452,7 +475,7 @@ class Cluster:
         self._refreshes_failed += 1
         return reason or "there is no node to ask"
 
-    def _adopt(self, routes: Routes) -> None:
+    def _adopt(self, routes: Routes, source: Pool) -> None:
         """Take a layout, unless it is older than the one here: a node may lag behind.
 
         Raises:
@@ -472,6 +495,14 @@ class Cluster:
             pool = self._pools.pop(address)
             pool.retire()
             self._retired.append(pool)
+        source.site, self._usable = routes.site, []
+        for place in routes.places:
+            if place.address is not None:
+                self._pools[place.address].site = place.site
+            self._usable.append(self._pools[place.address] if place.up and place.address else None)
+        self._site = next(
+            filter(None, (self._pools[seed].site for seed in self._seeds)), self._site or routes.site
+        )
 
     def _shuffled(self, pools: Iterable[Pool]) -> list[Pool]:
         drawn = [(random_uint64(self._entropy), number, pool) for number, pool in enumerate(pools)]

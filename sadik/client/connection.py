@@ -179,9 +179,17 @@ class Connection(asyncio.Protocol):
         """The latest deadline of the pending requests."""
         return max((one.until for one in self._waiting), default=0.0)
 
+    @property
+    def unsent(self) -> int:
+        """The requests that leave at the end of this turn."""
+        return len(self._unsent)
+
+    def has_room(self) -> bool:
+        return self._unpaused.is_set() and self._unsent_bytes <= self._limits.unsent_bytes_max
+
     async def writable(self) -> None:
         """Wait until there is room for one more request, or the connection is closed."""
-        while not self._unpaused.is_set() or self._unsent_bytes > self._limits.unsent_bytes_max:
+        while not self.has_room():
             if self._unsent_bytes:
                 self._flush()
             await self._unpaused.wait()

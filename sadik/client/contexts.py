@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from sadik.causality import context as format_
@@ -102,7 +103,7 @@ class Contexts:
 def covers(context: bytes, seen: Seen) -> bool:
     """Whether ``context`` includes all writes of ``seen``."""
     known = _parse(context)
-    if known is None:
+    if known is None or known == seen or seen is NOTHING:
         return True
     entries, floor = known
     # A full context may have left out the oldest.
@@ -120,6 +121,7 @@ def seen_by(context: bytes) -> Seen:
     return _parse(context) or NOTHING
 
 
+@lru_cache(maxsize=64)
 def _parse(context: bytes) -> Seen | None:
     """Decode a context; None for an unknown format.
 

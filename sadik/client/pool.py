@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
+from sadik.client.replies import encode
 from sadik.env.names import HostNames
 from sadik.errors import InvalidRequest
 from sadik.settings import Address
@@ -17,6 +20,24 @@ _BACKOFF_S: Final = 0.2
 _BACKOFF_MAX_S: Final = 10.0
 _SMOOTHING: Final = 0.2
 _CLIENT_CLOSED: Final = "the client is closed"
+_PIPELINE_MAX: Final = 256
+_PING: Final = (encode([b"PING"]),)
+
+
+class _Call:
+    """The requests of one ``exchange``. ``unanswered`` has the connection of each by its number."""
+
+    __slots__ = ("ended", "replies", "started", "unanswered", "until", "writes")
+
+    def __init__(self, started: float, until: float, writes: bool) -> None:
+        self.started, self.until, self.writes = started, until, writes
+        self.replies: list[object] = []
+        self.unanswered: dict[int, Connection] = {}
+        self.ended: asyncio.Future[None] | None = None
+
+    def end(self) -> None:
+        if self.ended is not None and not self.ended.done():
+            self.ended.set_result(None)
 
 
 class Pool:
@@ -26,6 +47,7 @@ class Pool:
         in_flight: Requests that are not answered yet.
         failures: Times in a row that the node was not reached or said nothing.
         latency_s: The smoothed latency of reads; 0 if the node has not answered any lately.
+        site: The node's site; empty if it is unknown, or the cluster has only one.
     """
 
     def __init__(self, address: Address, greeting: Greeting, limits: Limits, names: HostNames) -> None:
@@ -42,6 +64,13 @@ class Pool:
         self._opening: asyncio.Task[None] | None = None
         self._shunned_until = 0.0
         self._retired = False
+        self.site = ""
+        self._heard_at = self._busy_since = 0.0
+        # The connections of this turn's pipelined reads and writes.
+        self._shared: dict[bool, Connection] = {}
+        self._calls: dict[_Call, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = math.inf
 
     @property
     def connections(self) -> int:
@@ -51,7 +80,9 @@ class Pool:
 
     def shunned(self, now: float) -> bool:
         """Whether others are asked first: the node failed a moment ago, or owes an answer and is silent."""
-        return now < self._shunned_until or any(self._is_silent(one, now) for one in self._connections)
+        return now < self._shunned_until or (
+            self.in_flight > 0 and now - max(self._heard_at, self._busy_since) >= self._attempt_timeout_s
+        )
 
     def _is_silent(self, connection: Connection, now: float) -> bool:
         return now - connection.waits_since() >= self._attempt_timeout_s
@@ -65,98 +96,122 @@ class Pool:
         pause = min(_BACKOFF_S * 2 ** min(self.failures - 1, 10), _BACKOFF_MAX_S)
         self._shunned_until = asyncio.get_running_loop().time() + pause
 
-    def _on_answer(self) -> None:
-        self.failures = 0
-        self._shunned_until = 0.0
-
     # Requests.
 
-    async def exchange(self, requests: Sequence[bytes], *, until: float, writes: bool) -> list[object]:
+    async def exchange(
+        self, requests: Sequence[bytes], *, until: float, writes: bool, pipelined: bool = False
+    ) -> list[object]:
         """Send requests, and return a reply or ``Lost`` for each, in order.
 
-        Reads of a node that is silent for ``attempt_timeout_ms`` are given up; writes are waited for.
+        Reads of a node that is silent for ``attempt_timeout_ms`` are given up. Writes cannot be retried, so
+        they are waited for, and a node that has been idle for as long must first answer a PING.
 
         Args:
             until: When to give up at the latest, by the event loop's clock.
+            pipelined: The node runs such requests in one batch, so those of a turn share a connection.
         Raises:
             InvalidRequest: The node refuses the log-in or the bucket.
         """
-        answers: list[asyncio.Future[object]] = []
-        carriers: list[Connection] = []
-        why = f"{self.address} could not be asked in time"
+        loop = asyncio.get_running_loop()
+        call, why = _Call(loop.time(), until, writes), ""
         try:
-            async with asyncio.timeout_at(until):
-                await self._open_enough(len(requests))
-                for request in requests:
-                    connection = await self._reserve_connection()
-                    carriers.append(connection)
-                    answers.append(self._send(connection, request, writes, until))
+            if writes and self._connections and call.started - self._heard_at > self._attempt_timeout_s:
+                (pong,) = await self.exchange(_PING, until=until, writes=False, pipelined=True)
+                if isinstance(pong, Lost):
+                    raise NotReached(pong.reason)
+            for request in requests:
+                connection = self._ready_connection(writes, pipelined)
+                if connection is None or self._slots.locked():
+                    async with asyncio.timeout_at(until):
+                        if not call.replies:
+                            await self._open_enough(1 if pipelined else len(requests))
+                        connection = await self._reserve_connection(writes, pipelined)
+                    call.started = loop.time()
+                else:
+                    await self._slots.acquire()
+                self._send(call, connection, request, loop.time())
+                if pipelined:
+                    self._shared[writes] = connection
         except NotReached as error:
             why = str(error)
         except TimeoutError:
-            pass
-        await self._wait(answers, carriers, until, writes)
-        found = [
-            answer.result() if answer.done() else Lost(f"{self.address} does not answer", sent=True)
-            for answer in answers
-        ]
-        if any(isinstance(one, Lost) for one in found):
+            why = f"{self.address} could not be asked in time"
+        if call.unanswered:
+            call.ended, self._calls[call] = loop.create_future(), None
+            self._wake_at(until if writes else min(until, call.started + self._attempt_timeout_s))
+            try:
+                await call.ended
+            finally:
+                del self._calls[call]
+        for number in call.unanswered:
+            call.replies[number] = Lost(f"{self.address} does not answer", sent=True)
+        if Lost in map(type, call.replies):
             self._on_failure()
-        return found + [Lost(why, sent=False)] * (len(requests) - len(found))
+        return call.replies + [Lost(why, sent=False) for _ in requests[len(call.replies) :]]
 
-    def _send(
-        self, connection: Connection, request: bytes, writes: bool, until: float
-    ) -> asyncio.Future[object]:
+    def _send(self, call: _Call, connection: Connection, request: bytes, now: float) -> None:
         """Send a request whose slot is taken. The reply frees the slot, even if no caller waits any more."""
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[object] = loop.create_future()
-        started = loop.time()
+        if not self.in_flight:
+            self._busy_since = now
         self.in_flight += 1
+        number = len(call.replies)
+        call.replies.append(None)
+        call.unanswered[number] = connection
+        connection.send(request, partial(self._on_reply, call, number, now), call.until)
 
-        def on_reply(reply: object) -> None:
-            self.in_flight -= 1
-            self._slots.release()
-            if isinstance(reply, Lost):
-                reply = Lost(f"{self.address} {reply.reason}", reply.sent)
+    def _on_reply(self, call: _Call, number: int, sent_at: float, reply: object) -> None:
+        self.in_flight -= 1
+        self._slots.release()
+        connection = call.unanswered.pop(number)
+        if isinstance(reply, Lost):
+            reply = Lost(f"{self.address} {reply.reason}", reply.sent)
+        else:
+            self.failures, self._shunned_until, self._heard_at = 0, 0.0, connection.heard_at
+            if not call.writes:
+                took = connection.heard_at - sent_at
+                self.latency_s += (took - self.latency_s) * (_SMOOTHING if self.latency_s else 1.0)
+        call.replies[number] = reply
+        if not call.unanswered:
+            call.end()
+
+    def _wake_at(self, due: float) -> None:
+        """Bring the timer forward, which all calls share."""
+        if due < self._timer_due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_due = asyncio.get_running_loop().call_at(due, self._end_overdue), due
+
+    def _end_overdue(self) -> None:
+        now, self._timer_due = max(asyncio.get_running_loop().time(), self._timer_due), math.inf
+        for call in self._calls:
+            due = call.until
+            if call.unanswered and not call.writes:
+                heard_at = min(connection.heard_at for connection in call.unanswered.values())
+                due = min(due, max(call.started, heard_at) + self._attempt_timeout_s)
+            if due <= now:
+                call.end()
             else:
-                self._on_answer()
-                if not writes:
-                    took = loop.time() - started
-                    self.latency_s += (took - self.latency_s) * (_SMOOTHING if self.latency_s else 1.0)
-            if not answer.done():
-                answer.set_result(reply)
-
-        connection.send(request, on_reply, until)
-        return answer
-
-    async def _wait(
-        self,
-        answers: Sequence[asyncio.Future[object]],
-        carriers: Sequence[Connection],
-        until: float,
-        writes: bool,
-    ) -> None:
-        """Wait until all replies have come, or until it is time to give up."""
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        while left := [number for number, answer in enumerate(answers) if not answer.done()]:
-            give_up = until
-            if not writes:
-                silent_since = min(max(started, carriers[number].heard_at) for number in left)
-                give_up = min(until, silent_since + self._attempt_timeout_s)
-            if loop.time() >= give_up:
-                return
-            await asyncio.wait([answers[number] for number in left], timeout=give_up - loop.time())
+                self._wake_at(due)
 
     # Connections.
 
+    def _ready_connection(self, writes: bool, pipelined: bool) -> Connection | None:
+        """Return this turn's pipeline or an idle connection, if there is one."""
+        shared = self._shared.get(writes) if pipelined else None
+        if shared is not None and 0 < shared.unsent < _PIPELINE_MAX and shared.has_room():
+            return shared
+        for connection in self._connections:
+            if not connection.pending:
+                return connection
+        return None
+
     async def _open_enough(self, count: int) -> None:
-        """Open as many connections as ``count`` more requests can use. At least one must succeed.
+        """Open connections for ``count`` more requests, up to the limit. At least one must be open.
 
         Raises:
             NotReached, InvalidRequest: No connection could be opened.
         """
-        wanted = min(self._limits.connections_max, self.in_flight + count)
+        wanted = min(self._limits.connections_max, len(self._connections) + count)
         if len(self._connections) >= wanted:
             return
         if self._retired:
@@ -183,6 +238,7 @@ class Pool:
                 if opened.closed:
                     raise NotReached(f"{self.address} closed the connection")
                 self._connections.append(opened)
+                self._heard_at = opened.heard_at
         except NotReached:
             self._on_failure()
             raise
@@ -196,7 +252,7 @@ class Pool:
         if connection in self._connections:
             self._connections.remove(connection)
 
-    async def _reserve_connection(self) -> Connection:
+    async def _reserve_connection(self, writes: bool, pipelined: bool) -> Connection:
         """Take a slot, and return a connection for one more request.
 
         Raises:
@@ -206,7 +262,7 @@ class Pool:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._attempt_timeout_s):
                     await self._slots.acquire()
-                    return await self._connection_with_room()
+                    return self._ready_connection(writes, pipelined) or await self._connection_with_room()
             now = asyncio.get_running_loop().time()
             if all(self._is_silent(one, now) for one in self._connections):
                 raise NotReached(f"{self.address} does not answer")
@@ -248,6 +304,8 @@ class Pool:
     async def close(self) -> None:
         """Close all connections. Pending requests get ``Lost``."""
         self._retired = True
+        if self._timer is not None:
+            self._timer.cancel()
         if self._opening is not None:
             self._opening.cancel()
             await asyncio.wait([self._opening])

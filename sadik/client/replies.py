@@ -5,12 +5,14 @@ Python, null is None; arrays and sets are lists, maps dicts; an error is an ``Er
 here. Pushes go to ``Parser.on_push``. Attributes are read and dropped.
 
 The parser reads each byte once, however the input is split. It buffers at most one unfinished reply.
+
+This module is compiled (``replies.pxd``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from sadik.errors import ProtocolError
@@ -50,11 +52,10 @@ class ErrorReply:
         return self.text.partition(" ")[2]
 
 
-@dataclass(slots=True)
 class _Aggregate:
-    kind: int
-    left: int
-    items: list[object] = field(default_factory=list)
+    def __init__(self, kind: int, left: int) -> None:
+        self.kind, self.left = kind, left
+        self.items: list[object] = []
 
     def close(self) -> object:
         if self.kind in b"%|":
@@ -128,7 +129,7 @@ class Parser:
     def _item(self) -> object:
         """The next scalar; _OPENED for the head of an aggregate, and _MISSING if more bytes are needed."""
         if self._bulk is not None:
-            return self._string(*self._bulk)
+            return self._string(self._bulk[0], self._bulk[1])
         line = self._line()
         if line is None:
             return _MISSING
@@ -206,19 +207,16 @@ def encode(arguments: Sequence[bytes]) -> bytes:
 
 def _scalar(kind: int, text: bytes) -> object:
     try:
-        match chr(kind):
-            case "+":
-                return text
-            case "-":
-                return ErrorReply(text.decode("latin-1"))
-            case ":" | "(":
-                return _integer(text)
-            case ",":
-                return float(text)
-            case "#" if text in (b"t", b"f"):
-                return text == b"t"
-            case "_" if not text:
-                return None
+        if kind in b":(":
+            return _integer(text)
+        if kind in b"+-":
+            return text if kind in b"+" else ErrorReply(text.decode("latin-1"))
+        if kind in b",":
+            return float(text)
+        if kind in b"#" and text in (b"t", b"f"):
+            return text == b"t"
+        if kind in b"_" and not text:
+            return None
     except ValueError:
         pass
     raise ProtocolError(f"not a reply: {bytes((kind,)) + text[:40]!r}")

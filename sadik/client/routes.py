@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from array import array
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Final
@@ -28,6 +29,8 @@ class _NodeDocument(msgspec.Struct):
     node: str
     resp: str | None = None
     up: bool = True
+    demoted: bool = False
+    site: str = ""
 
 
 class _Document(msgspec.Struct):
@@ -43,6 +46,9 @@ class _Document(msgspec.Struct):
     partition: int | None = None
     resolver: str = ""
     hash: str = DEFAULT_LABEL
+    preferred: list[list[int]] = []
+    site: str = ""
+    local: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +57,7 @@ class NodeAddress:
 
     Attributes:
         address: Where clients reach it, None when nobody knows.
-        up: Whether the node that sent the layout reaches it.
+        up: The node that sent the layout reaches it, and has not demoted it.
         hint: The number by which a context names it.
     """
 
@@ -59,6 +65,7 @@ class NodeAddress:
     address: Address | None
     up: bool
     hint: int
+    site: str = ""
 
 
 class Routes:
@@ -72,6 +79,9 @@ class Routes:
         partitions: Q, a power of two.
         is_exact: The client's bucket is exact.
         has_resolver: The client's bucket has another resolver than the default.
+        preferred: The nodes to ask for each partition, in the cluster's order; empty before version 0.6.0.
+        site: The site of the node that sent the layout; empty if there is only one.
+        is_local: The bucket's requests must stay in their client's site.
     """
 
     __slots__ = (
@@ -85,9 +95,12 @@ class Routes:
         "cluster",
         "has_resolver",
         "is_exact",
+        "is_local",
         "node_count",
         "partitions",
         "places",
+        "preferred",
+        "site",
         "version",
     )
 
@@ -130,6 +143,8 @@ class Routes:
         self.partitions = partitions
         self.places = places
         self.node_count = len({node_of(place.node) for place in places})
+        self.preferred: list[list[int]] = []
+        self.site, self.is_local = "", False
         self._width = width
         self._assignment = assignment
         self._shift = 65 - partitions.bit_length()
@@ -156,12 +171,17 @@ class Routes:
         assignment.frombytes(found.assignment)
         if sys.byteorder == "big":
             assignment.byteswap()
-        if max(assignment, default=-1) >= len(found.nodes):
+        if len(found.preferred) not in (0, partitions):
+            raise ProtocolError(f"a layout with preferred nodes for {len(found.preferred)} partitions")
+        if not {*assignment}.union(*found.preferred) <= {*range(len(found.nodes))}:
             raise ProtocolError("a layout that assigns a partition to a node it does not have")
         places = tuple(
-            NodeAddress(NodeId(it.node), _address(it.resp), it.up, node_hint(it.node)) for it in found.nodes
+            NodeAddress(
+                NodeId(it.node), _address(it.resp), it.up and not it.demoted, node_hint(it.node), it.site
+            )
+            for it in found.nodes
         )
-        return cls(
+        routes = cls(
             found.version,
             partitions,
             places,
@@ -174,33 +194,45 @@ class Routes:
             has_resolver=bool(found.resolver),
             hash_label=found.hash,
         )
+        routes.preferred, routes.site, routes.is_local = found.preferred, found.site, found.local
+        return routes
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:
         """``primaries`` of a key of the client's bucket. ``digest`` is BLAKE3 of the key's address.
 
         The result is empty if it depends on a hash that is not installed here.
         """
-        if self._partition is not None:
-            return self._assignment[self._partition * self._width : (self._partition + 1) * self._width]
-        if self._placement == "slots":
-            first = kernel.key_slot(key) * self.partitions // kernel.SLOTS * self._width
-            return self._assignment[first : first + self._width]
-        if not self._has_hash:
+        return self._row(self._partition_of(bucket, key, digest))
+
+    def preferred_for(self, bucket: bytes, key: bytes, digest: bytes) -> Sequence[int]:
+        """Return the nodes to ask for a key. Older nodes name only its primaries."""
+        partition = self._partition_of(bucket, key, digest)
+        return self.preferred[partition] if self.preferred and partition is not None else self._row(partition)
+
+    def primaries(self, digest: bytes) -> array[int]:
+        """The numbers of a key's primaries, in preference order. Empty if the layout has no nodes."""
+        return self._row(int.from_bytes(digest[:8], "big") >> self._shift)
+
+    def _row(self, partition: int | None) -> array[int]:
+        if partition is None:
             return array("H")
+        return self._assignment[partition * self._width : (partition + 1) * self._width]
+
+    def _partition_of(self, bucket: bytes, key: bytes, digest: bytes) -> int | None:
+        if self._partition is not None:
+            return self._partition
+        if self._placement == "slots":
+            return kernel.key_slot(key) * self.partitions // kernel.SLOTS
+        if not self._has_hash:
+            return None
         if self._hasher is not None:
             digest = kernel.name_digest(kernel.address_name(bucket, key), b"", self._hasher)
         if self._placement == "tags":
             name, placed = kernel.address_name(bucket, key), bytearray(digest)
             rule = name[: 1 + len(bucket)]
             kernel.apply_tags(1, name, bytes(8), array("q", [len(name)]), placed, rule, self._hasher)
-            return self.primaries(bytes(placed))
-        return self.primaries(digest)
-
-    def primaries(self, digest: bytes) -> array[int]:
-        """The numbers of a key's primaries, in preference order. Empty if the layout has no nodes."""
-        # The partition is the top bits of the digest's high half.
-        first = (int.from_bytes(digest[:8], "big") >> self._shift) * self._width
-        return self._assignment[first : first + self._width]
+            digest = bytes(placed)
+        return int.from_bytes(digest[:8], "big") >> self._shift
 
 
 @cache

@@ -111,9 +111,11 @@ class Session:
             for number in left:
                 judged = self._read_result(operations[number], floors[number])
                 # A stale answer is more useful than the failure of the next node.
-                if isinstance(judged, Reply | StaleRead) or not isinstance(found[number], StaleRead):
+                if isinstance(judged, (Reply, StaleRead)) or not isinstance(found[number], StaleRead):
                     found[number] = judged
             left = [number for number in left if isinstance(found[number], StaleRead)]
+            if not left:
+                break
             loop = asyncio.get_running_loop()
             if self._cluster.is_exact and (old := [one for one in left if operations[one].may_be_old]):
                 for number in old:
@@ -121,10 +123,10 @@ class Session:
                 if loop.time() < until and self._cluster.is_open:
                     continue
             reads += 1
-            if left and reads == _STALE_READS_MAX:
+            if reads == _STALE_READS_MAX:
                 self._cluster.refresh_soon()
             pause_s = _PAUSES.after(reads) / 1000
-            if not left or loop.time() + pause_s >= until or not self._cluster.is_open:
+            if loop.time() + pause_s >= until or not self._cluster.is_open:
                 break
             await asyncio.sleep(pause_s)
         for name, one, operation in zip(names, found, operations, strict=True):
@@ -136,7 +138,9 @@ class Session:
     def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_old: bool) -> Operation:
         # Nodes of earlier versions refuse RESOLVE, and no bucket of theirs has a resolver.
         request = encode([b"SADIK.GET", name, *extra, *[b"RESOLVE"] * self._cluster.has_resolver])
-        return Operation(self._digest(name), request, writes=False, key=name, may_be_old=may_be_old)
+        return Operation(
+            self._digest(name), request, writes=False, key=name, may_be_old=may_be_old, options=extra
+        )
 
     def _checks_staleness(self, operation: Operation) -> bool:
         """Whether an answer may show less than the session has seen."""
@@ -339,7 +343,9 @@ class Session:
                 raise LimitReached(f"a value has at most {self._cluster.limits.value_bytes_max} bytes")
             arguments = [b"SADIK.PUT", name, covered, payload]
         hint = decode_hint(covered) if covered else None
-        return Operation(address, encode([*arguments, *extra]), writes=True, hint=hint, key=name)
+        return Operation(
+            address, encode([*arguments, *extra]), writes=True, hint=hint, key=name, options=extra
+        )
 
     def _write_result(self, name: bytes, operation: Operation) -> bytes | SadikError | None:
         if operation.failure is not None:

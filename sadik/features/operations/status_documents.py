@@ -84,18 +84,30 @@ class StatusDocuments:
 
     def client_layout(self, bucket: bytes) -> dict[str, Any]:
         """The layout by which clients find a key's primaries. During a move it is the one for reads."""
-        properties = self._node.buckets.get(bucket).properties
-        document = self._described(
-            self._node.members.state.layout.reading.as_document(), self._node.members.members()
+        found, routes = self._node.buckets.get(bucket), self._node.batches.routes
+        properties, view = found.properties, routes.view
+        document = self._described(view.layout.reading.as_document(), self._node.members.members())
+        nodes = [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]]
+        numbers, has_sites = (
+            {node["node"]: number for number, node in enumerate(nodes)},
+            len(view.site_names) > 1,
         )
+        for name, site in zip(view.nodes, view.sites, strict=True):
+            if name in numbers and has_sites:
+                nodes[numbers[name]]["site"] = view.site_names[site]
+            if name in numbers and name in routes.of(found).avoided:
+                nodes[numbers[name]]["demoted"] = True
+        is_local = "local" in (properties.r, properties.w) and not (properties.home or found.is_exact)
         return {
             "cluster_id": self._node.identity.cluster_id,
             "version": document["version"],
             "partitions": document["partitions"],
             "replicas": document["replicas"],
             "width": document["width"],
-            "nodes": [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]],
+            "nodes": nodes,
             "assignment": document["assignment"],
+            "preferred": routes.client_replicas(found),
+            **({"site": view.site_names[0], "local": is_local} if has_sites else {}),
             "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
             **({"partition": properties.partition} if properties.together else {}),
             **({} if self._node.buckets.hasher is None else {"hash": self._node.identity.hash_label}),

@@ -265,6 +265,7 @@ class Routes:
     _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
+    _for_clients: dict[Rule, list[list[int]]] = field(default_factory=dict, init=False, compare=False)
     _direct: dict[tuple[object, ...], bytes] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
@@ -356,6 +357,18 @@ class Routes:
             return selection.coordinators(targets, avoided, ranking)
         chosen = selection.coordinators(targets, avoided, ranking, serving.sites)
         return np.where(serving.is_relayed, np.uint16(NOBODY), chosen)
+
+    def client_replicas(self, bucket: Bucket) -> list[list[int]]:
+        """Return the nodes that this site's clients should contact, numbered as in the layout for reads."""
+        view, routes = self.view, self.of(bucket)
+        if (rule := routes.choice.rule(bucket)) not in routes._for_clients:
+            first, serving = self.updaters(bucket).chosen, self.serving(bucket)
+            rows = selection.client_replicas(
+                rule.targets, first, self.lagging(bucket), serving.sites if serving else None
+            )
+            numbers = {node: number for number, node in enumerate(view.layout.reading.names)}
+            routes._for_clients[rule] = [[numbers[view.nodes[at]] for at in row] for row in rows]
+        return routes._for_clients[rule]
 
     def updaters(self, bucket: Bucket) -> Updaters:
         """The coordinators of a bucket. One with updates anywhere needs them only to take elements."""

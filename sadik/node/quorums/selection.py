@@ -7,6 +7,7 @@ a policy's ranking. Nodes are numbered as in the view. A table has one row per p
 |---|---|
 | Which node is asked in the place of each primary? | ``reachable`` |
 | Which node coordinates reads and blind writes? | ``coordinators``; for handlers ``command_replica`` |
+| Which nodes should a client contact? | ``client_replicas`` |
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
 | Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
 | Which replies make a ``local`` quorum? | ``local_quorums``, ``joint_quorums`` |
@@ -24,6 +25,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import compress
 from typing import Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -209,6 +211,22 @@ def command_replica(
     for excluded in (refusers, avoided):
         live = [number for number in live if nodes[number] not in excluded] or live
     return min(live, key=lambda one: (one != targets.me, targets.sites[one]))
+
+
+def client_replicas(
+    targets: Targets, first: Numbers, avoided: Collection[NodeId], sites: Integers | None
+) -> list[list[int]]:
+    """Return for each partition the primaries that a client should contact, in order.
+
+    Args:
+        first: The coordinator of each partition's updates.
+        sites: The only site that may be contacted for each partition.
+    """
+    is_fit = (np.array(targets.up, dtype=np.bool_) & ~mask_of(targets.nodes, avoided))[targets.primaries]
+    if sites is not None:
+        is_fit &= sites_of(targets, targets.primaries) == sites[:, None]
+    rows = zip(targets.primaries.tolist(), is_fit.tolist(), first.tolist(), strict=True)
+    return [sorted(compress(row, fits), key=coordinator.__ne__) for row, fits, coordinator in rows]
 
 
 # Quorums.
