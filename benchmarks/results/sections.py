@@ -6,6 +6,7 @@ import json
 import statistics
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -13,9 +14,19 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.compare import commands, exact, import_export, lone_requests, overload
+from benchmarks.compare import commands, contexts, exact, import_export, lone_requests, overload
 from benchmarks.compare.command_examples import COMMON, COUNT_SCRIPT, WINDOW_SCRIPT, Example
-from benchmarks.compare.servers import KEYS, REDIS_PORT, SADIK_PORT, Loads, fill, redis, resident_bytes, sadik
+from benchmarks.compare.servers import (
+    KEYS,
+    REDIS_PORT,
+    SADIK_PORT,
+    Loads,
+    fill,
+    processor_s,
+    redis,
+    resident_bytes,
+    sadik,
+)
 from benchmarks.results import machine, plot
 from benchmarks.results.page import Section, table
 
@@ -71,6 +82,30 @@ def rounded(figure: float) -> float:
 def rate_rows(rates: plot.Rates) -> list[list[str]]:
     """A row for each server, with a cell for each load."""
     return [[server, *(f"{rates[load][server]:,.0f}" for load in rates)] for server in rates["SET"]]
+
+
+def get_and_put(effort: Effort) -> Section:
+    count = max(effort.keys // 25, contexts.TASKS)
+    costs: dict[str, list[list[float]]] = {}
+    with contexts.interfaces(count, list(machine.other_servers().items())[-1]) as (runner, interfaces):
+        for name, (get, put, servers) in [*interfaces.items()] * (2 * effort.rounds - 1):
+            costs.setdefault(name, []).append([])
+            for load in get, put:
+                before = processor_s(servers), time.process_time()
+                runner.run(load())
+                costs[name][-1] += processor_s(servers) - before[0], time.process_time() - before[1]
+    rows = [
+        [
+            name,
+            *(
+                f"{1e6 * statistics.median(run) / count:.1f}" if any(run) else ""
+                for run in zip(*runs, strict=True)
+            ),
+        ]
+        for name, runs in costs.items()
+    ]
+    head = ["CPU time per request, µs", "get: servers", "get: caller", "put: servers", "put: caller"]
+    return Section(table(head, rows))
 
 
 def get_and_set(effort: Effort) -> Section:
@@ -277,6 +312,7 @@ def import_and_export(effort: Effort) -> Section:
 
 
 SECTIONS = {
+    "get-and-put-with-contexts": get_and_put,
     "get-and-set": get_and_set,
     "commands": common_commands,
     "one-by-one": one_by_one,
