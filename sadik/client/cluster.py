@@ -392,10 +392,12 @@ class Cluster:
             if best is not None:
                 return best
 
+        # A local request leaves its site only if neither the cluster nor this client reaches a node there.
+        is_site_down = not any(pool and pool.site == self._site for pool in self._usable)
+
         def rank(pool: Pool) -> tuple[int, ...]:
             is_shunned, is_remote = pool.shunned(now), pool.site != self._site
-            # A local request leaves its site only if no node there responds.
-            leaves = is_local and (is_remote or is_shunned)
+            leaves = is_local and (is_remote or (is_shunned and is_site_down))
             return (
                 leaves,
                 tried.count(pool.address),

@@ -33,10 +33,13 @@ class HttpClient(SimClient):
         """Send SADIK.GET, SADIK.PUT and SADIK.DEL over HTTP, and all other commands over RESP."""
         if commands[0][0] not in _METHODS:
             return await super()._send(node, *commands)
-        return await over_http(self._addresses[node][1].host, BUCKET, commands[0], self._patience_s)
+        address = Address(self._addresses[node][1].host, HTTP_PORT)
+        return await over_http(address, BUCKET, commands[0], self._patience_s)
 
 
-async def over_http(host: str, bucket: bytes, words: Sequence[bytes], patience_s: float) -> object:
+async def over_http(
+    address: Address, bucket: bytes, words: Sequence[bytes], patience_s: float, token: bytes | None = None
+) -> object:
     """Send SADIK.GET, SADIK.PUT or SADIK.DEL as an HTTP request. Returns the command's reply, or ``Lost``."""
     method = _METHODS[words[0]]
     key, *rest = words[1:]
@@ -47,14 +50,15 @@ async def over_http(host: str, bucket: bytes, words: Sequence[bytes], patience_s
     )
     head = [
         f"{method} /v1/kv/{bucket.decode()}/{quote(key)}{'?' if query else ''}{query} HTTP/1.1",
-        "Host: sadik",
+        "Host: localhost",
         "Accept: application/json",
         "Connection: close",
         f"Content-Length: {len(body)}",
         *([f"{_CONTEXT_HEADER}: {context.decode()}"] if context else []),
+        *([f"Authorization: Bearer {token.decode()}"] if token else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + body
-    answer = await send_request(Address(host, HTTP_PORT), request, patience_s)
+    answer = await send_request(address, request, patience_s)
     if isinstance(answer, Lost):
         return answer
     try:

@@ -15,6 +15,7 @@ from sadik.sim.exact.model import keys_of
 from sadik.sim.exact.steps import EXACT, SEEN, ExactRequest, ExactStep
 from sadik.sim.http_client import over_http
 from sadik.sim.loop import Process
+from sadik.sim.node import HTTP_PORT
 from sadik.sim.replies import TIMED_OUT, Connections
 
 _HTTP_COMMANDS: Final = {"GET": b"SADIK.GET", "SET": b"SADIK.PUT", "UNLINK": b"SADIK.DEL"}
@@ -82,7 +83,8 @@ class ExactClient:
                 *([] if name == "GET" else [b""]),
                 *map(str.encode, value),
             ]
-            reply = await over_http(self._addresses[node][1].host, EXACT, words, self._patience_s)
+            address = Address(self._addresses[node][1].host, HTTP_PORT)
+            reply = await over_http(address, EXACT, words, self._patience_s)
             shown = [one[0] for one in reply[1]] or [None] if isinstance(reply, list) else None
             self._finish_request(requests[0], reply, shown)
         else:

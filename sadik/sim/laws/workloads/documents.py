@@ -6,6 +6,7 @@ import random
 
 from sadik.sim.laws.calls import Call
 from sadik.sim.laws.clients import Client
+from sadik.sim.laws.context_clients import HttpClient, PythonClient
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.workloads.workload import Thread, Workload
@@ -22,7 +23,15 @@ class Documents(Workload):
         self._documents = [self.ledger(f"document:{number}") for number in range(3)]
 
     def threads(self) -> list[Thread]:
-        return [self.repeat(self._edit, 0.15) for _ in range(3)]
+        http = HttpClient(self.trial, self.bucket, self.rng)
+        return [self.repeat(self._edit, 0.15), self.repeat(self._edit, 0.15, http), self._edit_in_python()]
+
+    async def _edit_in_python(self) -> None:
+        client = PythonClient(self.trial, self.bucket, self.rng)
+        try:
+            await self.repeat(self._edit, 0.15, client)
+        finally:
+            await client.library.close()
 
     async def _edit(self, client: Client) -> None:
         document = self.rng.choice(self._documents)
