@@ -1,4 +1,4 @@
-/* BLAKE3 truncated to 128 bits, for short input first (BLAKE3 paper, sections 2.1 to 2.5; unkeyed hash mode only).
+/* BLAKE3 truncated to 128 bits, for short input first (BLAKE3 paper, sections 2.1 to 2.5).
  *
  * Three code paths give the same bytes: portable C, SSE4.1 (one block, its four rows in four registers) and AVX2 (the same,
  * and eight blocks side by side: eight short inputs of a batch, or eight chunks of a long one). The path is chosen at
@@ -27,7 +27,7 @@
 #define B3_INLINE static inline __attribute__((always_inline))
 
 enum { B3_PORTABLE = 0, B3_SSE41 = 1, B3_AVX2 = 2 };
-enum { B3_CHUNK_START = 1, B3_CHUNK_END = 2, B3_PARENT = 4, B3_ROOT = 8 };
+enum { B3_CHUNK_START = 1, B3_CHUNK_END = 2, B3_PARENT = 4, B3_ROOT = 8, B3_KEYED = 16 };
 enum { B3_BLOCK = 64, B3_CHUNK = 1024, B3_DIGEST = 16, B3_WAYS = 8 };
 
 /* The first 32 bits of the fractional parts of the square roots of the first eight primes (as SHA-256). */
@@ -357,12 +357,14 @@ B3_INLINE void b3_compress(uint32_t cv[8], const uint8_t *block, uint32_t length
 }
 
 /* The chaining value of one chunk of at most 1024 bytes; `last` is B3_ROOT when it is the whole input, else 0. */
-static void b3_chunk(const uint8_t *input, size_t length, uint64_t counter, uint32_t last, uint32_t cv[8]) {
-    uint32_t start = B3_CHUNK_START;
-    memcpy(cv, B3_IV, 32);
+B3_INLINE void b3_keyed_chunk(
+    const void *key, uint32_t mode, const uint8_t *input, size_t length, uint64_t counter, uint32_t last, uint32_t cv[8]
+) {
+    uint32_t start = mode | B3_CHUNK_START;
+    memcpy(cv, key, 32);
     while (length > B3_BLOCK) {
         b3_compress(cv, input, B3_BLOCK, counter, start);
-        start = 0;
+        start = mode;
         input += B3_BLOCK;
         length -= B3_BLOCK;
     }
@@ -373,6 +375,23 @@ static void b3_chunk(const uint8_t *input, size_t length, uint64_t counter, uint
         input = padded;
     }
     b3_compress(cv, input, (uint32_t)length, counter, start | B3_CHUNK_END | last);
+}
+
+static void b3_chunk(const uint8_t *input, size_t length, uint64_t counter, uint32_t last, uint32_t cv[8]) {
+    b3_keyed_chunk(B3_IV, 0, input, length, counter, last, cv);
+}
+
+/* The keyed hash of at most two chunks, which is enough for a causal context. */
+static inline void b3_keyed(const uint8_t key[32], const uint8_t *input, size_t length, uint32_t cv[8]) {
+    uint32_t children[16];
+    if (length <= B3_CHUNK) {
+        b3_keyed_chunk(key, B3_KEYED, input, length, 0, B3_ROOT, cv);
+        return;
+    }
+    b3_keyed_chunk(key, B3_KEYED, input, B3_CHUNK, 0, 0, children);
+    b3_keyed_chunk(key, B3_KEYED, input + B3_CHUNK, length - B3_CHUNK, 1, 0, children + 8);
+    memcpy(cv, key, 32);
+    b3_compress(cv, (const uint8_t *)children, B3_BLOCK, 0, B3_KEYED | B3_PARENT | B3_ROOT);
 }
 
 /* The chaining value of two children, written over the left one. */

@@ -29,7 +29,8 @@ from __future__ import annotations
 
 import binascii
 import struct
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import Final, NamedTuple, NoReturn
 
 from blake3 import blake3
 
@@ -37,7 +38,7 @@ from sadik.arguments import several
 from sadik.causality.vclock import VectorClock, clock_of_entries
 from sadik.errors import InvalidContext, InvalidRequest
 from sadik.ids import STAMP_LOGIC_BITS
-from sadik.kernels import versions
+from sadik.kernels import contexts, versions
 
 VERSION: Final = 1
 FLAG_HINT: Final = 1
@@ -48,7 +49,6 @@ HEADER_BYTES: Final = 2
 NUMBER_BYTES: Final = 8
 """The size of the hint, and of the floor."""
 _NUMBER: Final = struct.Struct("<Q")
-_HEADERS: Final = [bytes((VERSION, flags)) for flags in range(4)]
 ENTRY: Final = struct.Struct("<QQ")
 ENTRIES_MAX: Final = 64
 """The most entries of a context. It equals ``versions.ENTRIES_MAX``, the limit for clients' writes."""
@@ -103,18 +103,17 @@ def encode_context(
     """
     if not (entries or floor):
         several(entries, "entries")
+    return seal_context(entries, bytes(digest), bytes(key), hint, floor)
+
+
+def seal_context(entries: versions.Entries, digest: bytes, key: bytes, hint: int | None, floor: int) -> bytes:
+    """``encode_context``, for compiled callers."""
+    if not (entries or floor):
         return b""
     if len(entries) > ENTRIES_MAX:
-        newest = sorted(entries, key=lambda entry: entry[1])[-ENTRIES_MAX:]
+        newest = sorted(entries, key=itemgetter(1))[-ENTRIES_MAX:]
         entries = sorted(newest)
-    body = _HEADERS[(0 if hint is None else FLAG_HINT) | (FLAG_FLOOR if floor else 0)]
-    if hint is not None:
-        body += _NUMBER.pack(hint)
-    if floor:
-        body += _NUMBER.pack(floor)
-    for actor, stamp in entries:
-        body += ENTRY.pack(actor, stamp)
-    return to_text(body + mac(body, digest, key))
+    return contexts.encode(entries, digest, key, hint, floor)
 
 
 def decode_context(context: str | bytes, digest: bytes, key: bytes) -> list[tuple[int, int]]:
@@ -134,7 +133,13 @@ def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[
         return [], 0
     if len(context) > TEXT_BYTES_MAX:
         raise InvalidContext(f"the context is longer than {TEXT_BYTES_MAX} bytes")
-    raw = from_text(context)
+    text = context.encode("ascii", "replace") if isinstance(context, str) else bytes(context)
+    return contexts.decode(text, bytes(digest), bytes(key)) or _refuse(text, digest, key)
+
+
+def _refuse(text: bytes, digest: bytes, key: bytes) -> NoReturn:
+    """Raise the reason why the kernel has refused a context."""
+    raw = from_text(text)
     if len(raw) < HEADER_BYTES + NUMBER_BYTES + MAC_BYTES:
         raise InvalidContext("the context is damaged: it is too short")
     # The version is checked first, because another version may have another MAC.
@@ -146,12 +151,9 @@ def decode_whole(context: str | bytes, digest: bytes, key: bytes) -> tuple[list[
     form = form_of(body)
     if form is None or not (form.floor or len(body) > form.first):
         raise InvalidContext("the context has a form this node does not know")
-    entries = list(ENTRY.iter_unpack(body[form.first :]))
-    try:
-        versions.encode(entries, ())
-    except InvalidRequest as error:
-        raise InvalidContext(f"the context does not hold a history: {error}") from None
-    return entries, form.floor
+    raise InvalidContext(
+        "the context does not hold a history: it needs up to 64 sorted actors, with stamps from 1"
+    )
 
 
 def context_clock(context: str | bytes) -> VectorClock:

@@ -32,7 +32,7 @@ NAMES = (
         "segment",
         "typed",
     ),
-    *("vclock", "versions"),
+    *("contexts", "vclock", "versions"),
 )
 _ASKED = os.environ.get("SADIK_KERNELS", "native")
 
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from sadik.kernels.reference import (
         batch,
         collection_index,
+        contexts,
         deadlines,
         digest,
         frames,
@@ -70,6 +71,7 @@ __all__ = [
     "NAMES",
     "batch",
     "collection_index",
+    "contexts",
     "deadlines",
     "digest",
     "frames",

@@ -34,10 +34,9 @@ from sadik.features.consistent.messages import (
 from sadik.features.consistent.voting import CONDITIONS, Position
 from sadik.features.transactions.calls import CallsRequest
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, frames, packets, versions
+from sadik.kernels import contexts, digest, frames, packets, versions
 from sadik.kernels.buffers import Buffer, Hasher
 from sadik.node.coordinator.relays import Passed, RelayRequest
-from sadik.node.coordinator.writes import decode_put
 from sadik.node.rebalancing.copy_messages import decode_page, decode_request
 from sadik.node.repair.exchange_messages import decode_question, unpack
 from sadik.sim.history import FaultKind
@@ -281,7 +280,7 @@ class Captions:
                 value = f" {int.from_bytes(batch.payload(index), 'little', signed=True)}"
             name = _OPERATIONS[kind]
             if kind == columns.CONTEXT_PUT:
-                written = decode_put(batch.payload(index))[1]
+                written = contexts.decode_put(batch.payload(index))[1]
                 name, value = ("SADIK.DEL", "") if written is None else (name, f" {text(written)}")
             yield text(key), f"{name} {text(key)}{value}"
 

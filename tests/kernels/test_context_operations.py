@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.kernels import versions
-from sadik.node.coordinator.writes import decode_put
+from sadik.kernels import contexts, versions
 from tests.kernels.batch_cases import shown
 
 KEYS, TEXTS = st.sampled_from([b"a", b"b"]), st.binary(max_size=40)
@@ -37,7 +36,7 @@ def applied(form, commands):
     def run(index, stored):
         if not batch.payload(index):
             return stored, b""
-        context, value, _ = decode_put(batch.payload(index))
+        context, value, _ = contexts.decode_put(batch.payload(index))
         if len(context) == 3:
             return None
         covers, stamp = None if context else (), versions.stamp_max(stored) + 1

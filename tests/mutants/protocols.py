@@ -74,13 +74,19 @@ PROTOCOLS = {
         "features/operations/test_node_down.py slow_links/test_failback.py",
     ),
     "quorum": Protocol(
-        "node/coordinator/*.py node/quorums/*.py node/replica/*.py",
+        "node/coordinator/*.py node/quorums/*.py node/replica/*.py commands/context_batches.py",
         "node/quorums/test_*.py node/replica/test_*.py node/coordinator/test_*.py",
         "node/test_wiring.py node/test_replica_turns.py node/test_refused_commits.py "
         "node/test_cluster_rea*.py node/test_answers_that_count.py node/test_contexts_and_times.py "
         "node/test_sick_node.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py node/takeover/test_failed_updates.py "
-        "node/takeover/test_paused_node.py features/consistent/test_batches.py",
+        "node/takeover/test_paused_node.py features/consistent/test_batches.py "
+        "commands/test_native.py api/http/test_application.py slow_links/test_interfaces.py",
+    ),
+    "client": Protocol(
+        "client/cluster.py client/pool.py client/routes.py",
+        "client/test_*.py",
+        "slow_links/test_interfaces.py",
     ),
     "store": Protocol(
         "node/data/*.py",

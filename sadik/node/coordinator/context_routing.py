@@ -7,11 +7,10 @@ from itertools import pairwise
 from sadik.causality.context import decode_hint
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import quorum
+from sadik.kernels import contexts, quorum
 from sadik.node.coordinator import refusals
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.routing import Routes, node_hint
-from sadik.node.coordinator.writes import decode_put
 from sadik.node.data.batch_store import BatchSpan
 
 Ranges = list[tuple[int, int, quorum.Table]]
@@ -26,7 +25,7 @@ def follow_hints(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges
     batch, view, bucket = flight.batch, routes.view, span.bucket
     primaries = view.targets(bucket.properties.n, bucket.name).primaries
     hints = {
-        first: decode_hint(decode_put(batch.payload(first))[0])
+        first: decode_hint(contexts.decode_put(batch.payload(first))[0])
         for first, stop in pairwise([0, *flight.stops])
         if stop - first == 1 and span.first <= first < span.stop and batch.kinds[first] == columns.CONTEXT_PUT
     }

@@ -1,5 +1,6 @@
 cimport cython
 
+from sadik.causality.context cimport decode_whole, seal_context
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
 from sadik.node.data.records cimport Record
@@ -10,6 +11,7 @@ cdef class Contexts:
     cdef object _batches, _key, _members, _proofs, _hint
 
     cpdef bytes encode(self, Record record, entries=*)
+    cpdef bytes seal(self, Bucket bucket, name, digest, floor, entries)
     @cython.locals(bucket=Bucket)
     cpdef decode(self, context, Record record)
     cpdef write(self, Record record, context, value, metadata, expires_at_ms)

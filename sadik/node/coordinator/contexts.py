@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sadik.causality.context import decode_whole, encode_context, is_flush
+from sadik.causality.context import decode_whole, is_flush, seal_context
 from sadik.errors import InvalidContext
 from sadik.kernels import typed, versions
 from sadik.members.membership import Membership
+from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import node_hint
 from sadik.node.data.census import marked_foreign
@@ -32,16 +33,19 @@ class Contexts:
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
         entries = record.context() if entries is None else entries
-        has_choice = not (self._batches.is_alone or self._store.bucket(record.bucket).is_exact)
-        # Otherwise a session would take a read for stale once the deletes that it has seen are forgotten.
-        purged = (
-            self._proofs.forgotten.stamp if self._store.is_in_census(record) else self._proofs.purged_here
-        )
-        floor = max(record.floor, purged - 1) if has_choice else record.floor
-        if not (entries or floor):
-            return b""
-        hint = self._hint if has_choice else None
-        return encode_context(entries, record.digest, self._key, hint=hint, floor=floor)
+        return self.seal(self._store.bucket(record.bucket), record.name, record.digest, record.floor, entries)
+
+    def seal(
+        self, bucket: Bucket, name: bytes, digest: bytes, floor: int, entries: versions.Entries
+    ) -> bytes:
+        """Like ``encode``, for a key without a ``Record``."""
+        if self._batches.is_alone or bucket.is_exact:
+            return seal_context(entries, digest, self._key, None, floor)
+        # Otherwise a session would take a read for stale once the tombstones that it has seen are purged.
+        proofs, census = self._proofs, self._store.census
+        may_be_later = proofs.purged_with and not (census is not None and census.has(digest, name))
+        purged = proofs.purged_here if may_be_later else proofs.forgotten.stamp
+        return seal_context(entries, digest, self._key, self._hint, max(floor, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
         """The entries of a context that was made for the same address. Raises InvalidContext.
@@ -54,8 +58,8 @@ class Contexts:
         if entries and (last := bucket.conversion) and last.has_spare and floor < last.stamp <= bucket.floor:
             # An earlier version has written the values anew, so the context would replace none of them.
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
-        if is_flush(floor):
-            record.floor = max(record.floor, floor)
+        if floor > record.floor and is_flush(floor):
+            record.floor = floor
         if not bucket.is_exact and entries != (local := versions.context(record.stored)):
             known = dict(local)
             if [actor for actor, stamp in entries if stamp > known.get(actor, 0)] and self._members.absent():
@@ -75,9 +79,12 @@ class Contexts:
         if not context and record.readable and typed.is_typed(record.stored):
             # A counter or a collection has no siblings. A later write ends it.
             covers = None
+        elif context and record.readable and not record.changed and covers == record.context():
+            covers = None
         if value is None:
             record.delete(covers)
         else:
             require_values(record)
             record.put(value, expires_at_ms, metadata, covers)
-        return None if len(record.siblings()) > (value is not None) else self.encode(record)
+        has_siblings = covers is not None and len(record.siblings()) > (value is not None)
+        return None if has_siblings else self.encode(record)

@@ -12,11 +12,12 @@ from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
+from sadik.kernels import contexts
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import Routing
-from sadik.node.coordinator.writes import decode_put, encode_put
+from sadik.node.coordinator.writes import encode_put
 from sadik.node.quorums.options import RequestOptions
 
 
@@ -62,7 +63,7 @@ class OlderNodes:
         key = batch.name(index)[len(bucket.prefix) + 2 :]
         if (replica := self._routing.holder(bucket.name, key)) is None:
             return False
-        context, value, _ = decode_put(batch.payload(index))
+        context, value, _ = contexts.decode_put(batch.payload(index))
         w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
         write = Write(bucket.name, key, value, context, b"", w, None, left_ms, None, batches.layout_mark)
 

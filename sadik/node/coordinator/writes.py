@@ -7,7 +7,7 @@ from typing import Final
 
 from sadik.errors import LimitReached
 from sadik.kernels import batch as columns
-from sadik.kernels import versions
+from sadik.kernels import contexts, versions
 
 _HEADER: Final = struct.Struct("<II?")
 
@@ -18,17 +18,9 @@ def encode_put(context: bytes, value: bytes | None, metadata: bytes = b"") -> by
     return b"".join((header, context, metadata, value or b""))
 
 
-def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
-    """Return the arguments of ``encode_put``."""
-    context_bytes, metadata_bytes, deletes = _HEADER.unpack_from(payload)
-    start = _HEADER.size + context_bytes
-    end = start + metadata_bytes
-    return payload[_HEADER.size : start], None if deletes else payload[end:], payload[start:end]
-
-
 def is_delete(batch: columns.Batch, index: int) -> bool:
     if batch.kinds[index] == columns.CONTEXT_PUT:
-        return decode_put(batch.payload(index))[1] is None
+        return contexts.decode_put(batch.payload(index))[1] is None
     return batch.kinds[index] == columns.DELETE
 
 

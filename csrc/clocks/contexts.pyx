@@ -1,0 +1,124 @@
+# Causal contexts, and the operations that carry them. The contract is sadik/kernels/reference/contexts.py.
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy, memset
+
+from version_set cimport LIMIT_ENTRIES, load32, load64, store64
+
+cdef extern from "blake3.h" nogil:
+    int b3_path
+    int b3_path_best()
+    void b3_keyed(const uint8_t* key, const uint8_t* data, size_t length, uint32_t* out)
+
+cdef enum:
+    # A buffer holds the digest, the body, the MAC, and two bytes of padding for base64.
+    BODY = 16
+    MAC_BYTES = 8
+    BUFFER_BYTES = 1072
+    TEXT_BYTES_MAX = 1400
+    PUT_HEADER_BYTES = 9
+    SIBLING_BYTES = 31
+
+cdef const char* ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+cdef uint8_t sextets[256]
+cdef int code
+memset(sextets, 255, 256)
+for code in range(64):
+    sextets[<uint8_t>ALPHABET[code]] = code
+b3_path = b3_path_best()
+
+
+@cython.overflowcheck(False)
+cpdef bytes encode(entries, bytes digest, bytes key, hint, uint64_t floor):
+    cdef uint8_t raw[BUFFER_BYTES]
+    cdef uint32_t mac[8]
+    cdef Py_ssize_t i, at, end = BODY + 2
+    cdef list pairs = list(entries)
+    if len(pairs) > LIMIT_ENTRIES or len(digest) != 16 or len(key) != 32:
+        raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
+    memcpy(raw, <const char*>digest, BODY)
+    raw[BODY], raw[BODY + 1] = 1, <int>(hint is not None) + 2 * (floor != 0)
+    if hint is not None:
+        store64(raw + end, hint)
+        end += 8
+    if floor:
+        store64(raw + end, floor)
+        end += 8
+    for actor, stamp in pairs:
+        store64(raw + end, actor)
+        store64(raw + end + 8, stamp)
+        end += 16
+    b3_keyed(key, raw, end, mac)
+    memcpy(raw + end, mac, MAC_BYTES)
+    raw[end + MAC_BYTES] = 0
+    cdef bytes text = PyBytes_FromStringAndSize(NULL, (4 * (end + MAC_BYTES - BODY) + 2) // 3)
+    cdef char* out = PyBytes_AS_STRING(text)
+    for i in range(len(text)):
+        at = BODY + (6 * i >> 3)
+        out[i] = ALPHABET[(raw[at] << 8 | raw[at + 1]) >> (10 - (6 * i & 7)) & 63]
+    return text
+
+
+@cython.overflowcheck(False)
+cpdef tuple decode(bytes text, bytes digest, bytes key):
+    cdef uint8_t raw[BUFFER_BYTES]
+    cdef uint32_t mac[8]
+    cdef uint32_t bits = 0, count = 0
+    cdef uint8_t letter, flags
+    cdef Py_ssize_t at, first, end = BODY
+    cdef list entries = []
+    if not 24 <= len(text) <= TEXT_BYTES_MAX or len(digest) != 16 or len(key) != 32:
+        return None
+    for letter in text:
+        if sextets[letter] > 63:
+            return None
+        bits, count = bits << 6 | sextets[letter], count + 6
+        if count >= 8:
+            count -= 8
+            raw[end] = <uint8_t>(bits >> count)
+            end += 1
+    end, flags = end - MAC_BYTES, raw[BODY + 1]
+    first = BODY + 2 + 8 * (flags & 1) + 4 * (flags & 2)
+    if count == 6 or bits & ((1 << count) - 1) or raw[BODY] != 1 or flags > 3:
+        return None
+    if not 0 <= end - first <= 16 * LIMIT_ENTRIES or (end - first) % 16:
+        return None
+    cdef uint64_t floor = load64(raw + first - 8) if flags & 2 else 0
+    memcpy(raw, <const char*>digest, BODY)
+    b3_keyed(key, raw, end, mac)
+    if memcmp(raw + end, mac, MAC_BYTES) or (not floor and (flags & 2 or first == end)):
+        return None
+    for at in range(first, end, 16):
+        if not load64(raw + at + 8) or (at > first and load64(raw + at) <= load64(raw + at - 16)):
+            return None
+        entries.append((load64(raw + at), load64(raw + at + 8)))
+    return entries, floor
+
+
+cpdef tuple decode_put(bytes payload):
+    cdef const uint8_t* data = payload
+    cdef Py_ssize_t start = PUT_HEADER_BYTES, end = PUT_HEADER_BYTES, size = len(payload)
+    if size >= PUT_HEADER_BYTES:
+        start += <Py_ssize_t>load32(data)
+        end = start + <Py_ssize_t>load32(data + 4)
+    if end > size:
+        raise ValueError("a put is shorter than it declares")
+    return data[PUT_HEADER_BYTES:start], None if data[8] else data[end:size], data[start:end]
+
+
+cpdef bytes encode_siblings(list siblings, bytes context, uint8_t kind):
+    cdef uint8_t fields[SIBLING_BYTES + 4]
+    cdef tuple sibling
+    store64(fields, len(context) | len(siblings) << 16)
+    cdef list parts = [fields[:4], context]
+    for value in siblings:
+        sibling = value[:]
+        actor, stamp, _, _, expires_at_ms, metadata, payload = sibling
+        store64(fields, actor)
+        store64(fields + 8, stamp)
+        store64(fields + 16, <uint64_t><int64_t>expires_at_ms)
+        store64(fields + 24, kind | len(metadata) << 8 | len(payload) << 24)
+        parts += (fields[:SIBLING_BYTES], metadata, payload)
+    return b"".join(parts)

@@ -1,0 +1,66 @@
+"""Encodes causal contexts, and the payloads and answers of the operations that carry them.
+
+``causality/context.py`` has the format of a context, and ``batch.py`` those of the operations.
+"""
+
+from __future__ import annotations
+
+import struct
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from typing import Final
+
+from blake3 import blake3
+
+from sadik.kernels.reference.versions import ENTRIES_MAX, Entries, Value
+
+_PUT: Final = struct.Struct("<II?")
+_SIBLING: Final = struct.Struct("<QQqBHI")
+
+
+def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, floor: int) -> bytes:
+    """Return the text of a context, with a MAC that binds it to an address."""
+    if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
+        raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
+    numbers = (
+        [hint] * (hint is not None) + [floor] * bool(floor) + [part for entry in entries for part in entry]
+    )
+    body = struct.pack(f"<BB{len(numbers)}Q", 1, (hint is not None) | 2 * bool(floor), *numbers)
+    return urlsafe_b64encode(body + blake3(digest + body, key=key).digest(8)).rstrip(b"=")
+
+
+def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]], int] | None:
+    """Return the entries and the floor; None unless ``encode`` gives this text for a valid clock."""
+    try:
+        raw = urlsafe_b64decode(text + b"==")
+        numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]
+        hint = numbers.pop(0) if raw[1] & 1 else None
+        floor = numbers.pop(0) if raw[1] & 2 else 0
+        clock = dict(zip(numbers[::2], numbers[1::2], strict=True))
+        entries = sorted(clock.items())
+        is_valid = (
+            (entries or floor) and all(clock.values()) and encode(entries, digest, key, hint, floor) == text
+        )
+    except (ValueError, IndexError, struct.error):
+        return None
+    return (entries, floor) if is_valid else None
+
+
+def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
+    """Return the context, the value (None for a tombstone) and the metadata of a CONTEXT_PUT."""
+    context_bytes, metadata_bytes, deletes = _PUT.unpack_from(payload.ljust(_PUT.size))
+    start = _PUT.size + context_bytes
+    if (end := start + metadata_bytes) > len(payload):
+        raise ValueError("a put is shorter than it declares")
+    return payload[_PUT.size : start], None if deletes else payload[end:], payload[start:end]
+
+
+def encode_siblings(siblings: list[Value], context: bytes, kind: int) -> bytes:
+    """Return the answer of a CONTEXT_GET, in which each sibling has this kind."""
+    parts = [struct.pack("<HH", len(context), len(siblings)), context]
+    for actor, stamp, _, _, expires_at_ms, metadata, value in siblings:
+        parts += [
+            _SIBLING.pack(actor, stamp, expires_at_ms, kind, len(metadata), len(value)),
+            metadata,
+            value,
+        ]
+    return b"".join(parts)
