@@ -32,7 +32,10 @@ class ContextBatches:
     def add(self, pipeline: Pipeline, stage: dict[NodeId | None, list[Job]]) -> bool:
         """Take a stage if it has only gets and puts that need no handler."""
         node, jobs = self._server.node, [job for part in stage.values() for job in part]
-        needs_handlers = pipeline.is_ordered or pipeline.session.from_node or node.events.of_commands
+        session = pipeline.session
+        needs_handlers = (
+            pipeline.is_ordered or session.from_node or session.tracker is not None or node.events.of_commands
+        )
         if needs_handlers or node.buckets.is_exact(pipeline.bucket) or not all(job.operation for job in jobs):
             for job in jobs:
                 job.operation = None

@@ -50,6 +50,7 @@ class RequestBatcher:
     def __init__(self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes) -> None:
         self.pending: set[asyncio.Future[bytes]] = set()
         self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
+        self._loop = asyncio.get_running_loop()
         self._open: dict[tuple[bytes, RequestOptions | None], _Group] = {}
 
     def add(
@@ -60,7 +61,6 @@ class RequestBatcher:
         group = self._open.get((bucket, options))
         if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
             group = self._open[bucket, options] = _Group(bucket, options)
-            self._loop = asyncio.get_running_loop()
             self._loop.call_soon(self._submit, group)
         group.batch.append(kind, name, payload)
         future: asyncio.Future[bytes] = self._loop.create_future()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
 from sadik.errors import InvalidContext, LimitReached, Unavailable
+from sadik.node.embedded import form_cluster, open_node
+from sadik.node.policies import Policies, ReplicaSelection
 from tests.network import in_virtual_time
 from tests.node.cluster import core_cluster
 
@@ -87,3 +90,27 @@ async def test_a_cancelled_put_is_not_retried():
         node.buckets.update_pause(bucket)
         assert await node.barrier.requests_ended(200)
         assert (await node.get(b"k")).values == []
+
+
+def test_a_policy_chooses_the_coordinator_of_a_get():
+    asked = set()
+
+    class Favourite(ReplicaSelection):
+        def rank(self, outstanding):
+            return ["d"]
+
+        def on_response(self, node, time_ms, forwarded):
+            asked.update([node] * forwarded)
+
+    async def story():
+        async with AsyncExitStack() as stack:
+            enter, policies = stack.enter_async_context, Policies(replica_selection=Favourite())
+            node = await enter(open_node("a", partitions=16, policies=policies))
+            await form_cluster(node, *[await enter(open_node(name, seeds=[node.address])) for name in "bcd"])
+            # The policy applies once the versions of all peers are known, and none is demoted.
+            async with asyncio.timeout(30):
+                while asked != {"d"}:
+                    asked.clear()
+                    await asyncio.gather(*map(node.get, KEYS))
+
+    asyncio.run(story())
