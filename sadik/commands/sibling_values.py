@@ -102,7 +102,7 @@ class SiblingValues:
         """The result of a function that reads some keys. The function may run several times."""
         job = Job(_LOOK, [], list(keys))
         job.options, job.need, job.written = options, THIS_NODE, job.keys[:1]
-        job.operation = operation
+        job.operation, job.first_arguments = operation, [b"SADIK.LOOK", *keys]
         job.handler = lambda call: _ReadResult(handler(call))
         reply = await self._run(bucket, job)
         if isinstance(reply, Failure):

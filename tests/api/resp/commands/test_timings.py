@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from sadik.node.quorums.options import DEFAULT
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK, Client, World, command, run_with_client
 
@@ -35,5 +38,17 @@ def test_slow_commands_are_logged() -> None:
         (left,) = decode(await client.call(b"SLOWLOG", b"GET"))
         assert left[3] == [b"SLOWLOG", b"RESET"]
         assert left[0] > everything[0][0]
+
+    run_with_client(story)
+
+
+def test_a_slow_http_read_is_answered_and_logged() -> None:
+    async def story(world: World, client: Client) -> None:
+        def read(call):
+            world.clock.pass_ms(20)
+            return call.record.exists
+
+        assert await asyncio.wait_for(world.server.values.look(b"0", [b"k"], DEFAULT, read), 5) is False
+        assert decode(await client.call(b"SLOWLOG", b"GET"))[0][3] == [b"SADIK.LOOK", b"k"]
 
     run_with_client(story)
