@@ -86,8 +86,15 @@ def test_timeout_of_a_command_is_that_of_its_way() -> None:
             client, forwarded = (await served(one))["n1"], Forwarded(one, "n1")
             key = next(key for i in range(99) if "n1" not in one.preference(key := b"k%d" % i)[:3])
             words = [b"SADIK.PUT", key, b"", b"v", b"TIMEOUT_MS", b"50", b"TTL_MS", b"9"]
+            # A connection with client-side caching runs such a put in its handler.
+            await client.call(b"HELLO", b"3")
+            await client.call(b"CLIENT", b"TRACKING", b"ON")
             assert (await client.call(*words)).startswith(b"$")
             assert [(sent.words, sent.timeout_ms) for sent in forwarded.sent] == [(words, 50)]
+            one.cut("n1")
+            began_s = one.loop.time()
+            assert b"may have been applied" in await one.connect("n1").call(*words)
+            assert one.loop.time() - began_s < 0.11
 
     run(story())
 

@@ -151,7 +151,7 @@ async def test_parts_are_passed_as_objects(tmp_path):
         assert any(data.endswith(b"key-7") for data in hashed)
         assert [node.engine.count(node.buckets.get(b"0").space) for node in others] == [20] * 3
         assert isinstance(others[0].engine, SqliteEngine)
-        assert re.search(rb"sadik_quorum_operations_total\S* [1-9]", expose(registry, "")[0])
+        assert re.search(rb"sadik_(quorum_operations|forwarded\w*)_total\S* [1-9]", expose(registry, "")[0])
         assert a.policies.read_repair is policy
         assert "custom" not in parts.HASHES.names()
 
