@@ -11,7 +11,6 @@ from typing import Final
 
 from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
-from sadik.client.replies import encode
 from sadik.env.names import HostNames
 from sadik.errors import InvalidRequest
 from sadik.settings import Address
@@ -21,7 +20,6 @@ _BACKOFF_MAX_S: Final = 10.0
 _SMOOTHING: Final = 0.2
 _CLIENT_CLOSED: Final = "the client is closed"
 _PIPELINE_MAX: Final = 256
-_PING: Final = (encode([b"PING"]),)
 
 
 class _Call:
@@ -104,7 +102,7 @@ class Pool:
         """Send requests, and return a reply or ``Lost`` for each, in order.
 
         Reads of a node that is silent for ``attempt_timeout_ms`` are given up. Writes cannot be retried, so
-        they are waited for, and a node that has been idle for as long must first answer a PING.
+        they are waited for.
 
         Args:
             until: When to give up at the latest, by the event loop's clock.
@@ -115,10 +113,6 @@ class Pool:
         loop = asyncio.get_running_loop()
         call, why = _Call(loop.time(), until, writes), ""
         try:
-            if writes and self._connections and call.started - self._heard_at > self._attempt_timeout_s:
-                (pong,) = await self.exchange(_PING, until=until, writes=False, pipelined=True)
-                if isinstance(pong, Lost):
-                    raise NotReached(pong.reason)
             for request in requests:
                 connection = self._ready_connection(writes, pipelined)
                 if connection is None or self._slots.locked():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -48,13 +49,15 @@ def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytes
     plan = replace(plan, shape=replace(plan.shape, crowd=1300))
     assert run_plan(plan).violations == []
 
-    covers = native._covers
+    # Batches leave the puts to their handler, whose frame the report can name.
+    monkeypatch.setattr("sadik.node.node.ContextOperations", lambda *_: SimpleNamespace(run=lambda *_: None))
+    write = native._write
 
-    def careless(call: Any) -> Any:
+    def careless(call: Any, *rest: Any) -> Any:
         assert all(one.name for one in call.server.node.store.buckets.by_name.values())
-        return covers(call)
+        return write(call, *rest)
 
-    monkeypatch.setattr(native, "_covers", careless)
+    monkeypatch.setattr(native, "_write", careless)
     found = run_plan(plan).violations
     assert found
     assert {one.invariant for one in found} == {"L2"}

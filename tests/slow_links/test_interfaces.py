@@ -169,7 +169,8 @@ def test_every_interface_reads_its_writes(name):
             node.kill()
         for node in others[: scenario.frozen]:
             node.pause()
-        await asyncio.sleep(3)
+        # An idle Python client learns of a frozen node only when it refreshes its layout.
+        await asyncio.sleep(15 if scenario.frozen else 3)
         await edit_all(number := 1)
         # The requests continue from the moment at which a fault ends, or a rebalancing begins.
         for node in others[: scenario.frozen]:

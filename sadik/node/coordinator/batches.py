@@ -333,8 +333,18 @@ class Batches:
                 and options is None
                 and flight.batch.has_place(_OTHER)
             ):
+                is_hop_slow = (
+                    flight.batch.has_contexts()
+                    and not self.has_sites
+                    and self._peers.limits.request_extra_ms > 0
+                )
                 direct_reads.choose(
-                    flight, span, self.routes, self._store, self.quorums.differences.large_buckets
+                    flight,
+                    span,
+                    self.routes,
+                    self._store,
+                    self.quorums.differences.large_buckets,
+                    is_hop_slow,
                 )
             found |= routed
         flight.is_far |= found & _CROSS_SITE != 0

@@ -11,7 +11,7 @@ cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
     batch=Batch, is_direct=bytes, held=bytes, shift=int, partition=int, first=Py_ssize_t, stop=Py_ssize_t, i=Py_ssize_t,
     places=bytearray, kinds=bytearray, digests=bytearray,
 )
-cpdef choose(Flight flight, BatchSpan span, routes, store, dict avoided)
+cpdef choose(Flight flight, BatchSpan span, routes, store, dict avoided, bint is_hop_slow)
 @cython.locals(fetched=dict, places=bytearray, next_found=Py_ssize_t, is_listed=bint, answer=tuple)
 cpdef list take_first_answers(Flight flight, index, list found)
 @cython.locals(batch=Batch, part=Batch, fetched=dict, merged=dict)

@@ -38,14 +38,22 @@ Differences = list[tuple[int, int, bytes]]
 """The result of ``packets.decode_differences``."""
 
 
-def choose(flight: Flight, span: BatchSpan, routes: Routes, store: Store, avoided: dict[bytes, int]) -> None:
+def choose(
+    flight: Flight,
+    span: BatchSpan,
+    routes: Routes,
+    store: Store,
+    avoided: dict[bytes, int],
+    is_hop_slow: bool,
+) -> None:
     """Keep the reads of a bucket at this node, if routing has given them to other nodes.
 
     Args:
         avoided: By bucket, the monotonic time until which its reads are forwarded (``note_sizes``).
+        is_hop_slow: Even a single read should save the round trip to its coordinator.
     """
     batch = flight.batch
-    if batch.count - batch.writes < _DIRECT_READS_MIN or flight.stored is None:
+    if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or flight.stored is None:
         return
     is_direct = routes.direct_partitions(span.bucket)
     if (
