@@ -5,7 +5,8 @@ bucket and the client's site (client-driven coordination, Dynamo 6.4). Among the
 fastest, a write to the one that answered its read (Dynamo 5), and any other request to the first.
 
 The layout comes from a random node of the site every ``refresh_interval_ms``, and at once after a failure.
-Any node of the site takes any request, so an old layout costs only a hop.
+In between, the client asks every ``attempt_timeout_ms`` whether it has changed, because a write to a hung
+node cannot be retried. Otherwise an old layout costs only a hop: any node of the site takes any request.
 
 Reads are retried within the call's deadline. So are writes that surely were not applied, because nothing was
 sent or the node refused them. A write that was sent and not answered is reported as unknown, at the latest at
@@ -430,7 +431,7 @@ class Cluster:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.limits.refresh_interval_ms / 1000):
-                    await self._surprised.wait()
+                    await self._follow_changes()
             self._surprised.clear()
             until = asyncio.get_running_loop().time() + self.limits.timeout_ms / 1000
             try:
@@ -447,17 +448,37 @@ class Cluster:
             self._retired = [pool for pool in self._retired if pool.connections]
             await asyncio.sleep(_REFRESH_PAUSE_S)
 
-    async def _refresh(self, until: float) -> str | None:
+    async def _follow_changes(self) -> None:
+        """Poll for a changed layout, until a failed request calls for a full refresh."""
+        while not self._surprised.is_set():
+            try:
+                async with asyncio.timeout(self.limits.attempt_timeout_ms / 1000):
+                    await self._surprised.wait()
+            except TimeoutError:
+                if self._routes is not None and self._routes.tag:
+                    # The next full refresh reports what fails here.
+                    with suppress(InvalidRequest):
+                        await self._refresh(self.deadline(None), self._routes.tag)
+
+    async def _refresh(self, until: float, tag: str = "") -> str | None:
         """Ask for the layout, first at the seeds. Returns None, or the reason why no node has answered.
 
+        Args:
+            tag: Nothing is fetched if the layout still has this tag.
         Raises:
             InvalidRequest: A node refuses the log-in or the bucket.
         """
         reason: str | None = None
         now = asyncio.get_running_loop().time()
         pools = list(self._pools.values()) if self._routes is None else self._shuffled(self._pools.values())
-        for pool in sorted(pools, key=lambda pool: (pool.shunned(now), pool.site != self._site)):
-            (reply,) = await pool.exchange([encode([b"SADIK.LAYOUT"])], until=until, writes=False)
+        request = encode([b"SADIK.LAYOUT", tag.encode()] if tag else [b"SADIK.LAYOUT"])
+        unusable = {*pools} - {*self._usable}
+        for pool in sorted(
+            pools, key=lambda one: (one.shunned(now), one.site != self._site, one in unusable)
+        ):
+            (reply,) = await pool.exchange([request], until=until, writes=False)
+            if tag and reply is None:
+                return None
             if isinstance(reply, Lost):
                 reason = reply.reason
             elif isinstance(reply, ErrorReply) and reply.text.startswith("ERR unknown command"):

@@ -17,7 +17,8 @@ class Limits:
         timeout_ms: One call, all its attempts together. Longer than what a node gives a request by default,
             so that the node's answer ("refused", "unknown") arrives rather than nothing.
         attempt_timeout_ms: A read is retried at another node after this much silence. A write is never
-            retried then, because it may have been applied.
+            retried then, because it may have been applied. The client also polls for a changed layout
+            at this interval.
         connect_timeout_ms: To open a connection, hello included.
         refresh_interval_ms: Age at which the layout is asked for again (Dynamo 6.4).
         connections_max: Connections to one node. The gets of one turn share a connection, and so do the

@@ -49,6 +49,7 @@ class _Document(msgspec.Struct):
     preferred: list[list[int]] = []
     site: str = ""
     local: bool = False
+    tag: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,7 @@ class Routes:
         preferred: The nodes to ask for each partition, in the cluster's order; empty before version 0.6.0.
         site: The site of the node that sent the layout; empty if there is only one.
         is_local: The bucket's requests must stay in their client's site.
+        tag: With it, a node sends the layout only if that has changed; empty before version 0.6.0.
     """
 
     __slots__ = (
@@ -101,6 +103,7 @@ class Routes:
         "places",
         "preferred",
         "site",
+        "tag",
         "version",
     )
 
@@ -144,7 +147,7 @@ class Routes:
         self.places = places
         self.node_count = len({node_of(place.node) for place in places})
         self.preferred: list[list[int]] = []
-        self.site, self.is_local = "", False
+        self.site, self.is_local, self.tag = "", False, ""
         self._width = width
         self._assignment = assignment
         self._shift = 65 - partitions.bit_length()
@@ -195,6 +198,7 @@ class Routes:
             hash_label=found.hash,
         )
         routes.preferred, routes.site, routes.is_local = found.preferred, found.site, found.local
+        routes.tag = found.tag
         return routes
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:

@@ -20,7 +20,13 @@ import msgspec
 
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
-from sadik.commands.arguments import as_text, check_value_bytes, default_expiry_ms, option_word
+from sadik.commands.arguments import (
+    as_text,
+    check_value_bytes,
+    default_expiry_ms,
+    option_word,
+    wrong_arity_error,
+)
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.datatypes.strings import always_blind
@@ -308,8 +314,16 @@ def quorum(call: Call) -> Reply:
 
 
 def layout(call: Call) -> Reply:
-    """SADIK.LAYOUT: the nodes of each partition as JSON, for clients that send a key's requests there."""
-    return msgspec.json.encode(call.server.node.about.client_layout(call.session.bucket))
+    """SADIK.LAYOUT [tag]: the nodes of each partition as JSON, for clients that send a key's requests there.
+
+    The reply is null if the document still has the given tag.
+    """
+    about, bucket, known = call.server.node.about, call.session.bucket, call.arguments[1:]
+    if len(known) > 1:
+        raise wrong_arity_error("sadik.layout")
+    if known and known[0] == about.client_layout_tag(bucket).encode():
+        return None
+    return msgspec.json.encode(about.client_layout(bucket))
 
 
 _READ: Final = ("readonly", "fast")
@@ -365,7 +379,7 @@ ROWS: Final = (
     Command(
         *(
             "sadik.layout",
-            1,
+            -1,
             ("loading", "stale"),
             0,
             0,

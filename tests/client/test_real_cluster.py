@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
-from sadik.client import Client, Session
+from sadik.client import Client, Session, SyncClient
 from sadik.errors import Unavailable
 from tests.client.fake_nodes import until
 from tests.system.cluster_harness import Cluster
+from tests.system.versions import UPGRADED_IN_TURN, built
 
 pytestmark = pytest.mark.deep
 
@@ -64,6 +69,7 @@ def test_session_reads_its_writes_where_quorums_do_not(cluster):
             assert min(shown) > 10, client.statistics()
 
     asyncio.run(story())
+    cluster.wait_ready()
 
 
 def test_session_is_told_of_a_flush_by_an_answer(cluster):
@@ -137,3 +143,43 @@ def test_no_increment_is_lost_or_counted_twice(cluster):
                 assert done[key] <= await client.counter(key).value() <= done[key] + unknown[key]
 
     asyncio.run(story())
+
+
+def test_idle_clients_stop_writing_to_a_frozen_node(cluster):
+    """A write that reaches the node would wait for its whole timeout, and end with an unknown outcome."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(SyncClient(addresses(cluster)[:2], bucket="idle")) for _ in range(4)]
+
+        def write_all(prefix: str) -> None:
+            for number, client in enumerate(clients * 8):
+                assert client.put(f"{prefix}{number}", b"milk", timeout_ms=3000)
+
+        write_all("before")
+        cluster[2].pause()
+        stack.callback(cluster.wait_ready)
+        stack.callback(cluster[2].resume)
+        time.sleep(4)
+        write_all("after")
+
+
+RELEASED_PROGRAM = """
+import sys
+from sadik.client import SyncClient
+
+with SyncClient(sys.argv[1:], bucket="released") as client:
+    for key in map(str, range(20)):
+        client.put(key, "a", context=b"")
+        client.put(key, "b", context=b"")
+        assert sorted(client.get(key).values) == [b"a", b"b"]
+        assert client.put(key, "c") and client.get(key, r=3).values == [b"c"]
+        client.delete(key)
+        assert not client.get(key).values
+    client.map("cart").set("milk", "1")
+    assert client.statistics().layout_version and not client.statistics().refreshes_failed
+"""
+
+
+@pytest.mark.parametrize("commit", UPGRADED_IN_TURN)
+def test_a_released_client_works_with_these_nodes(cluster, commit):
+    command = [sys.executable, "-c", RELEASED_PROGRAM, *addresses(cluster)]
+    subprocess.run(command, cwd=built(commit), check=True)

@@ -169,8 +169,7 @@ def test_every_interface_reads_its_writes(name):
             node.kill()
         for node in others[: scenario.frozen]:
             node.pause()
-        # An idle Python client learns of a frozen node only when it refreshes its layout.
-        await asyncio.sleep(15 if scenario.frozen else 3)
+        await asyncio.sleep(3)
         await edit_all(number := 1)
         # The requests continue from the moment at which a fault ends, or a rebalancing begins.
         for node in others[: scenario.frozen]:
@@ -222,3 +221,17 @@ def test_the_python_client_goes_to_the_home_and_leaves_its_site_only_when_that_i
             assert await sites_used(carts) == {"z0"}
 
     at_distance(FAR_MS, story, nodes=4, zones=2, slots=False)
+
+
+def test_an_idle_python_client_fetches_the_layout_only_when_it_has_changed():
+    async def story(sites):
+        nodes = sites.cluster.nodes
+        limits = Limits(refresh_interval_ms=3_600_000)
+        async with Client([nodes["n1"].address], limits=limits, entropy=SeededEntropy(1)) as client:
+            await asyncio.sleep(30)
+            assert client.statistics().refreshes == 1
+            nodes["n5"].pause()
+            await asyncio.sleep(30)
+            assert 2 <= client.statistics().refreshes <= 4
+
+    at_distance(2, story, nodes=5, slots=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from sadik.features.processes import whole_nodes
+from sadik.kernels import digest
 from sadik.members.placements import tokens
 from sadik.node.buckets.facts import DEFAULTS
 from sadik.node.node import Node
@@ -82,6 +83,14 @@ class StatusDocuments:
                 node[name] = member.get(name, "")
         return document
 
+    def client_layout_tag(self, bucket: bytes) -> str:
+        """A cheap fingerprint of ``client_layout``, which is equal at the nodes of a site that agree."""
+        found, routes = self._node.buckets.get(bucket), self._node.batches.routes
+        view = routes.view
+        unfit = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        inputs = self._node.identity.cluster_id, view.layout.mark, view.site_names[:1], found.properties
+        return digest.digest(repr((inputs, sorted(unfit), sorted(routes.lagging(found)))).encode())[:8].hex()
+
     def client_layout(self, bucket: bytes) -> dict[str, Any]:
         """The layout by which clients find a key's primaries. During a move it is the one for reads."""
         found, routes = self._node.buckets.get(bucket), self._node.batches.routes
@@ -101,6 +110,7 @@ class StatusDocuments:
         return {
             "cluster_id": self._node.identity.cluster_id,
             "version": document["version"],
+            "tag": self.client_layout_tag(bucket),
             "partitions": document["partitions"],
             "replicas": document["replicas"],
             "width": document["width"],

@@ -47,6 +47,10 @@ def test_layout_and_info_tell_of_the_cluster() -> None:
             client = world.connect()
             layout = await client.call(b"SADIK.LAYOUT")
             assert json.loads(layout.split(b"\r\n", 1)[1]) == world.node.about.client_layout(b"0")
+            tag = world.node.about.client_layout(b"0")["tag"].encode()
+            assert await client.call(b"SADIK.LAYOUT", tag) == b"$-1\r\n"
+            assert await client.call(b"SADIK.LAYOUT", b"another") == layout
+            assert b"wrong number of arguments" in await client.call(b"SADIK.LAYOUT", tag, tag)
             info = await client.call(b"INFO", b"cluster")
             lines = info.split(b"\r\n")[2:]
             assert lines[0] == b"cluster_enabled:0"

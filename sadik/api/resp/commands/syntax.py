@@ -251,7 +251,7 @@ SYNTAX: Final = {
     "sadik.explain": "key",
     "sadik.get": f"key {_READ} [RESOLVE]",
     "sadik.guard": "key {TAKE | RETURN}",
-    "sadik.layout": "",
+    "sadik.layout": "[tag]",
     "sadik.place": "key {position element}...",
     "sadik.pop": "key {LEFT | RIGHT} count",
     "sadik.put": f"key context value {_WRITE} [TTL_MS milliseconds] {_ONLY}",
