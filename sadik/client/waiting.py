@@ -6,6 +6,7 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -78,16 +79,29 @@ class LoopThread:
         except InvalidRequest:
             work.close()
             raise
+        # A bare lock costs much less than the two chained futures of run_coroutine_threadsafe.
+        ended = threading.Lock()
+        ended.acquire()
+        started: list[asyncio.Task[_Result]] = []
+
+        def start() -> None:
+            started.append(loop.create_task(work))
+            started[0].add_done_callback(lambda _: ended.release())
+
         with self._lock:
             if self._loop is None:
                 work.close()
                 raise InvalidRequest("the client is not open; use `with`, or `open`")
-            waiting = asyncio.run_coroutine_threadsafe(work, self._loop)
+            loop = self._loop
+            loop.call_soon_threadsafe(start)
         try:
-            return waiting.result()
+            ended.acquire()
         except BaseException:
-            waiting.cancel()
+            # The loop may have been closed since.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(lambda: started[0].cancel())
             raise
+        return started.pop().result()
 
     def _check_process(self) -> None:
         # This check must precede the lock. At the fork, a thread of the parent may have held it.
