@@ -75,19 +75,19 @@ def wait_equal(cluster: Cluster, keys: list[bytes], timeout_s: float = RETURN_S)
 
 
 def repair_all(cluster: Cluster) -> int:
-    """Every node compares all that it has with the others; the number of keys that were mended."""
-    mended = 0
+    """Every node compares all that it has with the others; the number of keys that were repaired."""
+    repaired = 0
 
     def compared(node: ClusterNode) -> bool:
-        nonlocal mended
+        nonlocal repaired
         status = node.repair()
-        mended += status["keys_repaired"]
+        repaired += status["keys_repaired"]
         # A node that has just started builds its trees first, and compares as far as they are.
         return not (status["partitions_unbuilt"] or status["errors"] or status["keys_compared"])
 
     for node in cluster.running():
         wait_until(lambda node=node: compared(node), 30, f"{node.name} finds everything equal", every_s=0.2)
-    return mended
+    return repaired
 
 
 def assert_nothing_to_repair(cluster: Cluster) -> None:
@@ -191,13 +191,13 @@ def test_hundred_thousand_keys_written_while_one_is_away(
         cluster.wait_ready()
         for node in cluster.nodes:
             assert missing(node, keys) == []
-        mended = repair_all(cluster)
+        repaired = repair_all(cluster)
         assert differing_on_disk(cluster) == (set(), count)
         with capsys.disabled():
             print(
                 f"\n{len(keys)} acknowledged, {len(death.load.failed())} failed in flight; hints delivered "
                 f"and replicas equal after {took_s:.1f} s; {count} keys on the disks, {len(different)} of "
-                f"those in flight differed, and {mended} repairs mended them"
+                f"those in flight differed, and {repaired} repairs fixed them"
             )
 
 
@@ -397,12 +397,12 @@ def zone_dies_under_load(
     wait_equal(cluster, sample(certain, 300))
     took_s = time.monotonic() - returned_s
     cluster.wait_ready()
-    mended = repair_all(cluster)
+    repaired = repair_all(cluster)
     # Writes that were in flight when the zone died may differ, at each pair of replicas.
-    assert mended <= 2 * in_flight
+    assert repaired <= 2 * in_flight
     report(
         f"zone {zone}: {len(keys)} acknowledged, {len(load.failed())} failed in flight, {sloppy:.0f} sloppy; "
-        f"equal {took_s:.1f} s after the return; {mended} repairs of what was in flight"
+        f"equal {took_s:.1f} s after the return; {repaired} repairs of what was in flight"
     )
     for node in cluster.nodes:
         assert missing(node, sample(keys, 2000)) == []

@@ -62,7 +62,7 @@ Rules = tuple[quorum.Table, int, int, int, int, int, int]
 TICK_MS: Final = 50
 """A coordinator looks this often for overdue requests, and repeats misrouted ones."""
 TIMEOUT_MS_MAX: Final = 1 << 40
-"""A longer time limit is cut to these 35 years, so that its deadline fits 64 bits."""
+"""A longer timeout is cut to these 35 years, so that its deadline fits 64 bits."""
 
 # The compiled module keeps these numbers where no lookup is needed.
 _TIMEOUT_MS_MAX: Final = TIMEOUT_MS_MAX
@@ -87,7 +87,7 @@ class Batches:
         is_alone, tag, has_earlier: Copies from the view and the routes, for each request.
         has_others, has_sites: Batches may wait for other nodes, and for other sites.
         touched: The keys that were used since a takeover.
-        awake_until_ns: A later time shows that the event loop has stood still since its last tick.
+        awake_until_ns: A later time shows that the event loop was blocked since its last tick.
         now_ns: Gives the monotonic time.
         quorums: Has the batches that wait for answers.
         updates: Reads keys from R replicas, and writes them then.
@@ -148,7 +148,7 @@ class Batches:
 
     @property
     def bytes_held(self) -> int:
-        """An estimate of the memory that batches under way take."""
+        """An estimate of the memory that batches in flight take."""
         return self.quorums.bytes_held
 
     def deadline_ns(self, options: RequestOptions | None = None) -> int:
@@ -160,7 +160,7 @@ class Batches:
         self.protocol = protocol
 
     def set_timeout(self, timeout_ms: int) -> None:
-        """Change the time limit of requests that bring none."""
+        """Change the timeout of requests that bring none."""
         self._timeout_ms = timeout_ms
 
     def overload(self) -> Overloaded | None:
@@ -189,7 +189,7 @@ class Batches:
         self.quorums.on_routes(routes)
 
     def oldest_view(self) -> int:
-        """The number of the oldest view by which a batch under way was routed, or of the current view."""
+        """The number of the oldest view by which a batch in flight was routed, or of the current view."""
         return next(iter(self.quorums.flying.values()), self.view.number)
 
     def check_layout(self, node: NodeId, mark: int) -> None:
@@ -303,6 +303,7 @@ class Batches:
     def route(self, flight: Flight, source: int) -> int:
         """Find the coordinator of each operation, and refuse operations that cannot get their quorum now."""
         options, found, selector = flight.options, 0, self.quorums.selector
+        has_contexts = flight.batch.has_contexts()
         for span in flight.batch.spans:
             if span.bucket.is_exact:
                 self.protocol.route(flight, span, source, self.view)
@@ -312,13 +313,13 @@ class Batches:
                 table, r, w, pr, pw, next_w, next_pw = last_rules[1]
             else:
                 table, r, w, pr, pw, next_w, next_pw = self._rules_of(span.bucket, options)
-            has_hints = span.writes and flight.batch.has_contexts() and 0 < table.n < table.nodes
-            if (selector is not None or has_hints) and source == _CLIENT and not flight.are_updates:
+            follows_gets = span.writes and has_contexts and 0 < table.n < table.nodes
+            if (selector is not None or follows_gets) and source == _CLIENT and not flight.are_updates:
                 ranges = (
                     [*selector.tables(flight, span, table)] if selector else [(span.first, span.stop, table)]
                 )
-                if has_hints and not flight.is_part:
-                    ranges = context_routing.follow_hints(flight, span, self.routes, ranges)
+                if follows_gets and not flight.is_part:
+                    ranges = context_routing.follow_gets(flight, span, self.routes, ranges)
                 for first, stop, chosen in ranges:
                     found |= flight.tally.route(
                         first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
@@ -333,11 +334,7 @@ class Batches:
                 and options is None
                 and flight.batch.has_place(_OTHER)
             ):
-                is_hop_slow = (
-                    flight.batch.has_contexts()
-                    and not self.has_sites
-                    and self._peers.limits.request_extra_ms > 0
-                )
+                is_hop_slow = has_contexts and not self.has_sites and self._peers.limits.request_extra_ms > 0
                 direct_reads.choose(
                     flight,
                     span,

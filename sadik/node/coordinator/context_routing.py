@@ -17,7 +17,7 @@ Ranges = list[tuple[int, int, quorum.Table]]
 """Ranges of operations, each with its routing table."""
 
 
-def follow_hints(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
+def follow_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
     """Prefer for each put the replica that has answered its get, which the context names (Dynamo 5).
 
     A put in a pipeline keeps the usual coordinator, so that it cannot overtake other operations on its key.

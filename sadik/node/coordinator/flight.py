@@ -63,7 +63,7 @@ class Flight:
         reasons: Why nodes did not do their part, for the client.
         are_updates: All operations belong to updates, whatever their kinds.
         routes: The routes by which this node coordinates updates of the batch; None if there are none.
-        held_runs: Decided runs whose answers wait, because this node was passed over; None if none must wait.
+        held_runs: Decided runs whose answers wait, because this node was demoted; None if none must wait.
     """
 
     def __init__(

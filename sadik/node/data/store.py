@@ -7,7 +7,7 @@ The class knows buckets, stamps and the actor, but no clients, peers or quorums.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from sadik.causality.clock import WALL_MS_MAX, HybridClock
 from sadik.env.clock import Clock
@@ -130,15 +130,9 @@ class Store(BatchStore):
 
     # Records, for commands that need the old value.
 
-    def records(
-        self,
-        addresses: Iterable[BucketAddress],
-        others: Mapping[bytes, bytes] | None = None,
-    ) -> dict[Address, Record]:
+    def records(self, addresses: Iterable[BucketAddress]) -> dict[Address, Record]:
         """Records by address, read in one batch. The key of each element is read, too.
 
-        Args:
-            others: The sets of other replicas by digest. Each record is merged with its set.
         Raises:
             InvalidRequest: A key of more than 65535 bytes.
             LimitReached: The stored bytes together exceed the read limit. An address counts each time that it
@@ -165,13 +159,9 @@ class Store(BatchStore):
                 if stored.status[index] == STORED
                 else b""
             )
-            other = others.get(named.digest, b"") if others else b""
-            # If the record cannot be read here, the answer of the other replicas counts, even an empty one.
-            readable = stored.status[index] != ERROR or (others is not None and named.digest in others)
-            merged = versions.merge(base, other) if other else base
-            if named.bucket.properties.lww:
-                merged = versions.keep_newest(merged)
-            record = records[address] = self.record_of(named, merged, base=base, readable=readable)
+            shown = versions.keep_newest(base) if named.bucket.properties.lww else base
+            readable = stored.status[index] != ERROR
+            record = records[address] = self.record_of(named, shown, base=base, readable=readable)
             if len(address) > 2:
                 record.element_kind = address[2][0]
         for address, record in records.items():

@@ -118,14 +118,13 @@ def test_a_delete_with_an_old_context_spares_the_value_of_a_strongly_consistent_
     assert not change(store, [b"k"], "delete", record.context()).exists
 
 
-def test_an_unreadable_record_is_readable_only_with_the_answer_of_a_replica():
+def test_an_unreadable_record_has_no_context():
     store = store_of(HandClock(), engine=FaultyMemory())
     put(store, b"k", b"v")
     digest, wanted = record_of(store, b"k").digest, [(store.bucket(BUCKET), b"k")]
     store.engine.spoil(digest)
-    assert store.records(wanted, {digest: b""})[BUCKET, b"k"].context() == []
     with pytest.raises(CorruptRecord):
-        store.records(wanted, {})[BUCKET, b"k"].context()
+        store.records(wanted)[BUCKET, b"k"].context()
 
 
 def test_a_version_set_may_reach_its_limits(store):

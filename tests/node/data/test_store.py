@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import LimitReached, StorageError
-from sadik.node.buckets.registry import BucketProperties
 from tests.clocks import HandClock
-from tests.node.store import BUCKET, put, record_of, separate_store, store_of, written_items
+from tests.node.store import BUCKET, put, record_of, store_of
 
 
 def test_refused_commit_leaves_the_records_to_be_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -34,15 +33,3 @@ def test_records_of_more_than_may_be_read_are_refused() -> None:
     for keys in ([b"big", b"other"], [b"big"] * 3):
         with pytest.raises(LimitReached, match="1000 bytes"):
             one.records([(bucket, key) for key in keys])
-
-
-def test_what_other_replicas_gave_is_part_of_the_record() -> None:
-    here, there = separate_store(2)
-    (sent,) = written_items(there, keys=1)
-    put(here, b"k0", b"own")
-    bucket = here.buckets.get(BUCKET)
-    (record,) = here.records([(bucket, b"k0")], {sent[0][0]: sent[0][2]}).values()
-    assert len(record.siblings()) == 2
-    here.buckets.set_properties(BUCKET, BucketProperties(lww=True))
-    (record,) = here.records([(bucket, b"k0")], {sent[0][0]: sent[0][2]}).values()
-    assert len(record.siblings()) == 1
