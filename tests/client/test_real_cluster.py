@@ -6,7 +6,6 @@ import asyncio
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -16,7 +15,7 @@ import pytest
 from sadik.client import Client, Session, SyncClient
 from sadik.errors import Unavailable
 from tests.client.fake_nodes import until
-from tests.system.cluster_harness import Cluster
+from tests.system.cluster_harness import Cluster, wait_until
 from tests.system.versions import UPGRADED_IN_TURN, built
 
 pytestmark = pytest.mark.deep
@@ -158,7 +157,8 @@ def test_idle_clients_stop_writing_to_a_frozen_node(cluster):
         cluster[2].pause()
         stack.callback(cluster.wait_ready)
         stack.callback(cluster[2].resume)
-        time.sleep(4)
+        routers = [client._client._cluster for client in clients]
+        wait_until(lambda: all(router._usable[2] is None for router in routers), 6, "the clients avoid n3")
         write_all("after")
 
 
