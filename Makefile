@@ -139,7 +139,7 @@ SHORT_SUITE := \
     tests/metrics \
     tests/node/coordinator/test_get_and_put.py tests/node/repair/test_hints.py tests/node/test_embedded.py tests/papers \
     tests/rdb/test_damage.py \
-    tests/sim/test_loop.py tests/sim/test_scenario.py \
+    tests/sim/runtime/test_loop.py tests/sim/scenarios/test_scenario.py \
     tests/storage/test_log_engine.py tests/storage/test_compaction.py \
     tests/study/test_catalogue.py tests/study/test_workloads.py \
     tests/testing/test_suites.py \

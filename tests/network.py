@@ -19,10 +19,10 @@ from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Identity
 from sadik.comms.transports import ProtocolFactory
 from sadik.settings import Address
-from sadik.sim import loop as virtual
-from sadik.sim.network import Network, Weather
-from sadik.sim.stream import SimulatedStream
-from sadik.sim.trace import EventLog
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime import loop as virtual
+from sadik.sim.runtime.network import Network, Weather
+from sadik.sim.runtime.stream import SimulatedStream
 
 T = TypeVar("T")
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from sadik.sim.profiles import PROFILES
-from sadik.sim.run import run_seed
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.run import run_seed
 from sadik.sources import BUILT
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -63,7 +63,7 @@ def test_seeds_have_the_same_history_in_plain_python(profiles):
     """The hash covers every message, disk operation and answer of a run, with its time."""
     program = (
         "import json\n"
-        "from sadik.sim.run import run_seed\n"
+        "from sadik.sim.profiles.run import run_seed\n"
         f"print(json.dumps({{name: run_seed({SEED}, name).hash for name in {profiles}}}))"
     )
     assert printed(program, "reference") == {name: run_seed(SEED, name).hash for name in profiles}

@@ -256,7 +256,7 @@ def test_imports_run_one_way():
         ("sadik.client.client", "sadik.storage.engine", False),
         ("sadik.node.node", "sadik.client", False),
         ("sadik.node.node", "sadik.features.caches", False),
-        ("sadik.api.process", "sadik.sim.loop", False),
+        ("sadik.api.process", "sadik.sim.runtime.loop", False),
         ("sadik", "sadik.hashing", True),
         ("sadik", "sadik.api.process", False),
         ("sadik.errors", "sadik.ids", False),
@@ -365,12 +365,15 @@ def may_touch_outside(path: Path, module: str) -> bool:
         # Seeded generators are what the simulator is about; test_simulator_draws_from_seeds looks closer.
         or (component == "sim" and module == "random")
         # Campaigns are outside of the worlds that they run: in several processes, whose seconds they count.
-        or (name_of(path) in ("sim/run.py", "sim/campaign.py") and module in ("time", "concurrent"))
+        or (
+            name_of(path) in ("sim/profiles/run.py", "sim/profiles/sweep.py")
+            and module in ("time", "concurrent")
+        )
         or (name_of(path) == "sim/laws/campaign.py" and module == "time")
         # Studies spread over processes likewise.
         or (name_of(path) == "study/interface.py" and module == "concurrent")
         # Which keeps both out of the worlds.
-        or (name_of(path) == "sim/loop.py" and module in ("socket", "threading"))
+        or (name_of(path) == "sim/runtime/loop.py" and module in ("socket", "threading"))
         # An engine's sync must work on a real thread.
         or (name_of(path) == "testing/suites/engine.py" and module == "concurrent")
         # Listeners and the errors of their addresses.

@@ -70,7 +70,7 @@ def history(
     A counterexample is shown for each violated model. FILE is a Sadik run file, or a Jepsen or Porcupine
     history.
     """
-    from sadik.sim.recording import encode_run
+    from sadik.sim.records.recording import encode_run
     from sadik.study.histories import exact
     from sadik.study.histories.formats import read_history
     from sadik.study.histories.scenarios import scenario_of

@@ -33,10 +33,10 @@ from sadik.errors import InvalidRequest
 from sadik.plurals import counted
 
 if TYPE_CHECKING:
-    from sadik.sim.campaign import CampaignOptions
-    from sadik.sim.plan import Plan
-    from sadik.sim.run import Result
-    from sadik.sim.scenario import Scenario
+    from sadik.sim.profiles.run import Result
+    from sadik.sim.profiles.run_plan import Plan
+    from sadik.sim.profiles.sweep import CampaignOptions
+    from sadik.sim.scenarios.scenario import Scenario
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -147,8 +147,8 @@ def run(
     Exits with 1 on a violation, on nondeterminism (the first seed and every hundredth run twice), or, with
     --coverage, if a fault or rare state never occurred.
     """
-    from sadik.sim.campaign import COVERAGE_SEEDS, run_campaign
-    from sadik.sim.profiles import PROFILES
+    from sadik.sim.profiles.catalogue import PROFILES
+    from sadik.sim.profiles.sweep import COVERAGE_SEEDS, run_campaign
 
     options = _options(world)
     as_json = as_json or asked_for_json(context)
@@ -234,8 +234,8 @@ def replay(
     """
     from sadik.sim.history import encode_line
     from sadik.sim.inner_records import Holding, Message
-    from sadik.sim.recording import encode_run
-    from sadik.sim.run import run_plan
+    from sadik.sim.profiles.run import run_plan
+    from sadik.sim.records.recording import encode_run
 
     plan = _plan(seed, plan_file, world)
     as_json = as_json or asked_for_json(context)
@@ -299,9 +299,9 @@ def shrink(
 
 def _shrink(plan: Plan, runs: int, output: str | None, as_json: bool) -> bool:
     """Write and show a smaller plan with the same violation. Returns False if the plan does not fail."""
-    from sadik.sim.plan import encode_plan
-    from sadik.sim.run import run_plan
-    from sadik.sim.shrink import PlanShrinker
+    from sadik.sim.profiles.run import run_plan
+    from sadik.sim.profiles.run_plan import encode_plan
+    from sadik.sim.profiles.shrink import PlanShrinker
 
     with progress_bar(as_json) as progress:
         bar = progress.add_task("runs", total=runs, note="")
@@ -379,9 +379,9 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
         bug: The name of the bug that the caller has planted, for the run file.
     """
     from sadik.sim.history import History
-    from sadik.sim.recording import encode_run
-    from sadik.sim.scenario import ScenarioError, parse
-    from sadik.sim.stage import play
+    from sadik.sim.records.recording import encode_run
+    from sadik.sim.scenarios.scenario import ScenarioError, parse
+    from sadik.sim.scenarios.stage import play
 
     if record is not None and os.path.realpath(record) == os.path.realpath(path):
         raise click.UsageError(f"--record would replace the scenario {path}")
@@ -430,7 +430,7 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
 @click.pass_context
 def profiles(context: click.Context, /, as_json: bool) -> None:
     """List the fault and workload profiles."""
-    from sadik.sim.profiles import PROFILES
+    from sadik.sim.profiles.catalogue import PROFILES
 
     document = sim_tables.profiles_document(PROFILES)
     _show(as_json or asked_for_json(context), document, sim_tables.profiles(document))
@@ -476,9 +476,9 @@ def replay_command(seed: int, options: CampaignOptions) -> str:
 def _options(world: dict[str, Any]) -> CampaignOptions:
     from sadik.hashing.address_hash import address_hash
     from sadik.members.placements import Placement
-    from sadik.sim.campaign import CampaignOptions
-    from sadik.sim.guest_engine import check_engine
-    from sadik.sim.profiles import PROFILES
+    from sadik.sim.profiles.catalogue import PROFILES
+    from sadik.sim.profiles.sweep import CampaignOptions
+    from sadik.sim.runtime.guest_engine import check_engine
 
     if world["profile"] not in PROFILES:
         raise click.UsageError(f"--profile must be one of {', '.join(PROFILES)}, not {world['profile']!r}")
@@ -500,8 +500,8 @@ def _options(world: dict[str, Any]) -> CampaignOptions:
 
 
 def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Plan:
-    from sadik.sim.plan import decode_plan
-    from sadik.sim.profiles import draw_plan
+    from sadik.sim.profiles.catalogue import draw_plan
+    from sadik.sim.profiles.run_plan import decode_plan
 
     if (seed is None) == (plan_file is None):
         raise click.UsageError("give either a SEED or --plan")

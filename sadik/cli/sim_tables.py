@@ -13,11 +13,11 @@ from sadik.cli.tables import table
 from sadik.plurals import counted
 
 if TYPE_CHECKING:
-    from sadik.sim.campaign import CampaignOptions, CampaignSummary
     from sadik.sim.checkers import Violation
-    from sadik.sim.plan import Plan, Rearrangement
-    from sadik.sim.profiles import Profile
-    from sadik.sim.run import Result
+    from sadik.sim.profiles.catalogue import Profile
+    from sadik.sim.profiles.run import Result
+    from sadik.sim.profiles.run_plan import Plan, Rearrangement
+    from sadik.sim.profiles.sweep import CampaignOptions, CampaignSummary
 
 _FAULT: Final = "fault "
 """The prefix of faults among the counts of a run."""
@@ -44,7 +44,7 @@ def campaign_document(
     Args:
         elapsed_s, coverage: The real time taken, and whether an unreached rare state fails the campaign.
     """
-    from sadik.sim.sometimes import RARE
+    from sadik.sim.records.sometimes import RARE
 
     invariants: dict[str, Document] = {}
     for result in summary.failed:
@@ -325,7 +325,7 @@ def _placement(name: str, vnodes: int) -> str:
 
 
 def _disturbances(one: Plan) -> RenderableType:
-    from sadik.sim.words import fault_words
+    from sadik.sim.records.words import fault_words
 
     rows = table("fault")
     for name in ("at s", "lasts s"):

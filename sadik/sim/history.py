@@ -8,7 +8,7 @@ Each record is one line of JSON, such as ``["Operation", {...}]``, so an aborted
 Times are Unix milliseconds without clock skew, and -1 means never. An expiry comes from a node's clock, so it
 is off by up to ``Setup.skew_ms``.
 
-Every value names its writer (``values.py``).
+Every value names its writer (``clients/values.py``).
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from typing import Final, Literal, NamedTuple, get_args
 import msgspec
 
 from sadik.kernels import typed, versions
-from sadik.sim.changes import TypedRequest
+from sadik.sim.clients.changes import TypedRequest
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.inner_records import Bound as Bound
 from sadik.sim.inner_records import Holding, Message
 from sadik.sim.inner_records import MemberSeen as MemberSeen
 from sadik.sim.inner_records import Mended as Mended
 from sadik.sim.inner_records import Suspicion as Suspicion
-from sadik.sim.queues import QueueRequest
 
 NEVER: Final = -1
 

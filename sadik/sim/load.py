@@ -25,14 +25,14 @@ from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.kernels import digest
 from sadik.settings import Address
+from sadik.sim.clients.replies import outcome_of, wait_for_reply
+from sadik.sim.clients.routed_client import RoutedClient, RoutedRequest
+from sadik.sim.clients.write_ledger import Ledger as Ledger
 from sadik.sim.history import History, Kind, Operation, Seen
-from sadik.sim.loop import SimulationError, VirtualLoop
-from sadik.sim.outside import true_ms
 from sadik.sim.policy import Policy
-from sadik.sim.recording import key_in
-from sadik.sim.replies import outcome_of, wait_for_reply
-from sadik.sim.routed_client import RoutedClient, RoutedRequest
-from sadik.sim.write_ledger import Ledger as Ledger
+from sadik.sim.records.recording import key_in
+from sadik.sim.runtime.loop import SimulationError, VirtualLoop
+from sadik.sim.runtime.outside import true_ms
 
 PATIENCE_S: Final = 10.0
 """A client gives up on a request after this time. Nodes time out sooner."""

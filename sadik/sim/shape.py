@@ -27,8 +27,8 @@ from sadik.kernels.buffers import Hasher
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.settings import Address
-from sadik.sim.node import HTTP_PORT, PEER_PORT, RESP_PORT, host_of
-from sadik.sim.witness import BUCKET
+from sadik.sim.nodes.node import HTTP_PORT, PEER_PORT, RESP_PORT, host_of
+from sadik.sim.nodes.witness import BUCKET
 
 CLUSTER = "sim"
 DIRECTORY = "/data"

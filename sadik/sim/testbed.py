@@ -33,23 +33,23 @@ from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.policies import Policies
 from sadik.settings import Address
-from sadik.sim.balancer import balance
-from sadik.sim.bottlenecks import Bottleneck, BottleneckLatency
-from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.clients.routed_client import RoutedClient
 from sadik.sim.history import Fault, History, Setup
 from sadik.sim.latency import Draws, Exponential, Latency
 from sadik.sim.load import Act, Client, Journal, Ledger, Load, Pool, Rate
-from sadik.sim.loop import Process, VirtualLoop, run
-from sadik.sim.node import RESP_PORT, SimNode
-from sadik.sim.outside import SeededEntropy, true_ms
-from sadik.sim.path import Weather
+from sadik.sim.nodes.balancer import balance
+from sadik.sim.nodes.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.nodes.node import RESP_PORT, SimNode
+from sadik.sim.nodes.witness import BUCKET
 from sadik.sim.policy import Policy, node_policies, raising_policy_errors
-from sadik.sim.recording import FaultLog, Recorder, record_recovery
-from sadik.sim.routed_client import RoutedClient
+from sadik.sim.records.recording import FaultLog, Recorder, record_recovery
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.bottlenecks import Bottleneck, BottleneckLatency
+from sadik.sim.runtime.loop import Process, VirtualLoop, run
+from sadik.sim.runtime.outside import SeededEntropy, true_ms
+from sadik.sim.runtime.path import Weather
+from sadik.sim.runtime.stream import SimulatedStream
 from sadik.sim.shape import Shape, shipped
-from sadik.sim.stream import SimulatedStream
-from sadik.sim.trace import EventLog
-from sadik.sim.witness import BUCKET
 from sadik.sim.work import Costs, Processor
 
 T = TypeVar("T")

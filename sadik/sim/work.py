@@ -13,10 +13,10 @@ from dataclasses import astuple, dataclass
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
-from sadik.sim.loop import Process, VirtualLoop
-from sadik.sim.node import SimNode
-from sadik.sim.scheduler import Handle
-from sadik.sim.stream import SimulatedStream
+from sadik.sim.nodes.node import SimNode
+from sadik.sim.runtime.loop import Process, VirtualLoop
+from sadik.sim.runtime.scheduler import Handle
+from sadik.sim.runtime.stream import SimulatedStream
 
 
 @dataclass(frozen=True, slots=True)

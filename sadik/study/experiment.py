@@ -9,7 +9,7 @@ from itertools import product
 from typing import Any, Final
 
 from sadik.errors import InvalidRequest
-from sadik.sim.applications import APPLICATIONS, AuditedLoad
+from sadik.sim.clients.applications import APPLICATIONS, AuditedLoad
 from sadik.sim.load import Answers, Load
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import (

@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from sadik.errors import InvalidRequest
-from sadik.sim.node import SimNode
+from sadik.sim.nodes.node import SimNode
 from sadik.sim.testbed import Testbed
 
 NO_FAULT: Final = "none"

@@ -262,7 +262,7 @@ def _run_repetition(item: tuple[Callable[[str, _Item], _Result], str, _Item]) ->
 
 def _run_and_record(step: tuple[Callable[[_Item], _Result], _Item, str]) -> _Result:
     """Run one item, and write a run file for each of its clusters."""
-    from sadik.sim.recording import encode_run
+    from sadik.sim.records.recording import encode_run
     from sadik.sim.testbed import recording
 
     function, item, stem = step

@@ -17,12 +17,12 @@ from sadik.errors import InvalidRequest, SadikError
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection, load_policy
-from sadik.sim.applications import APPLICATIONS, Application, AuditedLoad
-from sadik.sim.bottlenecks import Bottleneck
-from sadik.sim.guest_engine import check_engine
+from sadik.sim.clients.applications import APPLICATIONS, Application, AuditedLoad
 from sadik.sim.latency import Exponential, Latency, Shifted
 from sadik.sim.load import Act, Load, Rate
 from sadik.sim.policy import Policy
+from sadik.sim.runtime.bottlenecks import Bottleneck
+from sadik.sim.runtime.guest_engine import check_engine
 from sadik.sim.shape import Shape
 from sadik.sim.testbed import Links, Testbed, Through, measure, steady
 from sadik.sim.traffic import ZIPF

@@ -9,13 +9,13 @@ from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
 from sadik.errors import InvalidRequest
-from sadik.sim.changes import TypedRequest, command_of
+from sadik.sim.clients.changes import TypedRequest, command_of
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.exact.steps import EXACT
 from sadik.sim.history import Fault, History, Operation, Setup
 from sadik.sim.inner_records import Holding
-from sadik.sim.queues import QueueRequest
-from sadik.sim.recording import key_in
-from sadik.sim.words import fault_words, text
+from sadik.sim.records.recording import key_in
+from sadik.sim.records.words import fault_words, text
 from sadik.study.histories import exact
 from sadik.study.histories.accesses import Access, by_key, of_run
 from sadik.study.histories.reads import Lag, lags, unwritten

@@ -8,7 +8,7 @@ from sadik.api.resp.commands.table import COMMANDS
 from sadik.client.replies import ErrorReply
 from sadik.errors import InvalidRequest
 from sadik.kernels.reference.resp import split_line
-from sadik.sim.applications import APPLICATIONS
+from sadik.sim.clients.applications import APPLICATIONS
 from sadik.sim.load import Act, Chances, Client
 from sadik.sim.traffic import KeyChoice, ycsb
 from sadik.study.monitor_logs import MonitorLog, read_monitor_log

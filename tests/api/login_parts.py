@@ -8,7 +8,7 @@ from sadik.env.clock import Clock, SystemClock
 from sadik.env.worker import Done, Work
 from sadik.features.access.users import UserRegistry
 from sadik.metrics.registry import Registry
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 
 

@@ -31,8 +31,8 @@ from sadik.metrics.registry import Registry
 from sadik.node.data.records import Record
 from sadik.node.environment import Environment
 from sadik.settings import Address
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import EPOCH_MS, SeededEntropy
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS, SeededEntropy
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine

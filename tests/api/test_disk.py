@@ -7,7 +7,7 @@ import pytest
 from sadik.api.disk import ROOM_BYTES, Disk, disk_of, export_disk
 from sadik.config import NodeConfig, StorageConfig
 from sadik.metrics import Registry, expose
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 
 GIB = 1 << 30
 

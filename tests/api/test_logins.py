@@ -10,7 +10,7 @@ import pytest
 from sadik.errors import Overloaded
 from sadik.features.access.rights import OPERATOR
 from sadik.features.access.users import Account
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.login_parts import logins
 from tests.api.resp_node import (
     NIL,

@@ -6,7 +6,7 @@ import errno
 
 from sadik.api.node_metrics import export_node
 from sadik.metrics import Registry
-from sadik.sim.files import Fault
+from sadik.sim.runtime.files import Fault
 from tests.api.node_reports import scraped
 from tests.node.cluster import cluster, run
 

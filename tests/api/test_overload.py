@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from sadik.sim import testbed
-from sadik.sim.node import HTTP_PORT, RESP_PORT
+from sadik.sim.nodes.node import HTTP_PORT, RESP_PORT
 from sadik.sim.work import MEASURED
 from tests.api.resp_node import command
 from tests.commands.nodes import BUCKETS, serving

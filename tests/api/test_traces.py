@@ -12,8 +12,8 @@ import pytest
 from sadik.api import traces
 from sadik.api.traces import HEADER, Note, TraceBuffer, TracedRequest, TraceOrder, Tracer
 from sadik.errors import InvalidRequest
-from sadik.sim.loop import run
-from sadik.sim.outside import EPOCH_MS, SeededEntropy
+from sadik.sim.runtime.loop import run
+from sadik.sim.runtime.outside import EPOCH_MS, SeededEntropy
 from tests.clocks import HandClock
 
 SALT = "ab" * 16

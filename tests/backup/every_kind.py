@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from sadik.backup.exact_copies import PACKET_RECORDS
-from sadik.sim.loop import in_steps
+from sadik.sim.runtime.loop import in_steps
 from tests.api.http.exact_nodes import ask
 from tests.cli.virtual import Step, sadik
 from tests.commands.nodes import OK, Caller, Error, Nodes, Words, serving

@@ -19,8 +19,8 @@ from sadik.kernels import digest, versions
 from sadik.node import identity
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.pace import Pace
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine
 from tests.api.resp_node import World, running
 from tests.node.cluster import DIRECTORY, Cluster

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from sadik.sim.loop import in_steps
+from sadik.sim.runtime.loop import in_steps
 from sadik.storage.compaction import Compactor
 from tests.backup.every_kind import (
     check_restore_of_every_kind,

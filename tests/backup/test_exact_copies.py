@@ -20,7 +20,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.repair.hints import HintStore
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.backup.stories import disk_of, merged_of

@@ -16,7 +16,7 @@ import pytest
 from sadik.backup.directory import LOGS
 from sadik.backup.merging import Merged, hinted_packets
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from tests.backup.stories import restoring_at
 from tests.node.cluster import DIRECTORY, Cluster, NodeClient, cluster, run

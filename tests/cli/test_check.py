@@ -10,7 +10,7 @@ import pytest
 from sadik.cli.main import main
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, Seen, Setup
-from sadik.sim.recording import encode_run
+from sadik.sim.records.recording import encode_run
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs/studies/stale-read.edn"
 

@@ -16,16 +16,16 @@ from sadik.cli import sim_tables
 from sadik.cli.sim import replay_command
 from sadik.cli.sim import sim as sim_group
 from sadik.members.placements import Placement
-from sadik.sim import campaign
-from sadik.sim.campaign import CampaignOptions
 from sadik.sim.checkers import Violation
 from sadik.sim.exact.steps import ExactStep, Way
 from sadik.sim.history import FaultKind
-from sadik.sim.plan import Disturbance, Rearrangement, Rearranging, Step, Verb, decode_plan
-from sadik.sim.profiles import PROFILES, draw_plan
-from sadik.sim.run import Result
-from sadik.sim.shrink import PlanShrinker
-from sadik.sim.sometimes import RARE
+from sadik.sim.profiles import sweep as campaign
+from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.run import Result
+from sadik.sim.profiles.run_plan import Disturbance, Rearrangement, Rearranging, Step, Verb, decode_plan
+from sadik.sim.profiles.shrink import PlanShrinker
+from sadik.sim.profiles.sweep import CampaignOptions
+from sadik.sim.records.sometimes import RARE
 
 SMALL = ("--operations", "10", "--nodes", "3", "--no-faults")
 
@@ -302,7 +302,7 @@ def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
     def run(plan):
         return result(plan.seed, *([lost()] if marked in plan.steps else []))
 
-    monkeypatch.setattr("sadik.sim.shrink.PlanShrinker", shrinker_with(run))
+    monkeypatch.setattr("sadik.sim.profiles.shrink.PlanShrinker", shrinker_with(run))
     path = tmp_path / "small.json"
     code, out, _ = sim("shrink", "3", "--output", str(path), *SMALL)
     assert code == 0
@@ -316,7 +316,9 @@ def test_shrink_writes_a_plan_that_replays(sim, tmp_path, monkeypatch):
 
 def test_a_campaign_shrinks_its_first_failure(sim, scripted, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("sadik.sim.shrink.PlanShrinker", shrinker_with(lambda plan: result(1, lost())))
+    monkeypatch.setattr(
+        "sadik.sim.profiles.shrink.PlanShrinker", shrinker_with(lambda plan: result(1, lost()))
+    )
     scripted[7] = scripted[4] = result(4, lost())
     code, out, _ = sim("run", "--seeds", "9", *SMALL)
     assert code == 1

@@ -11,7 +11,7 @@ import sadik
 from sadik.commands.instruments import INVENTED_MAX, KINDS, RespInstruments
 from sadik.commands.values import Failure
 from sadik.metrics.registry import Registry
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from tests.api.resp_harness import decode
 from tests.api.resp_node import Client, HandWorker, World, command, configuration, run_with_client, running
 

@@ -11,7 +11,7 @@ from sadik.config import NodeConfig
 from sadik.env.awaiting import woken
 from sadik.metrics.registry import Registry
 from sadik.node.load import LoadMonitor
-from sadik.sim.loop import run
+from sadik.sim.runtime.loop import run
 from tests.network import pass_ms
 from tests.node.takeover.fakes import MS, in_virtual_time
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.comms.dial import PAUSE_NS, LogThrottle
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.clocks import HandClock
 
 

@@ -7,7 +7,7 @@ import pytest
 from sadik.comms.link import HEARTBEATS_PER_PING
 from sadik.comms.messages import BULK, DATA, LANES
 from sadik.config import ClusterConfig
-from sadik.sim.stream import WINDOW_BYTES
+from sadik.sim.runtime.stream import WINDOW_BYTES
 from tests.comms.worlds import (
     TICK_MS,
     TIMEOUT_MS,

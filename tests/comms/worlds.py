@@ -21,8 +21,8 @@ from sadik.env.entropy import SystemEntropy
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from sadik.settings import Address
-from sadik.sim.outside import NodeClock
-from sadik.sim.stream import SimulatedStream
+from sadik.sim.runtime.outside import NodeClock
+from sadik.sim.runtime.stream import SimulatedStream
 from tests import network
 from tests.network import ScriptedNetwork, SimulatedLinks, pass_ms
 

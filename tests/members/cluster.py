@@ -21,7 +21,7 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.membership import Membership
 from sadik.members.summary import TableSummary
 from sadik.settings import Address
-from sadik.sim.outside import NodeClock, SeededEntropy
+from sadik.sim.runtime.outside import NodeClock, SeededEntropy
 from tests.clocks import HandClock
 from tests.network import ScriptedNetwork, SimulatedLinks, pass_ms
 

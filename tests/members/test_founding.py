@@ -16,12 +16,12 @@ from sadik.api.full_node import FullNode
 from sadik.ids import NodeId
 from sadik.members.bootstrap import awaited
 from sadik.settings import Address
-from sadik.sim.cluster import SimCluster
-from sadik.sim.files import SimFiles
-from sadik.sim.loop import VirtualLoop, run
-from sadik.sim.node import PEER_PORT, SimNode, host_of
+from sadik.sim.nodes.cluster import SimCluster
+from sadik.sim.nodes.node import PEER_PORT, SimNode, host_of
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.loop import VirtualLoop, run
 from sadik.sim.shape import Shape
-from sadik.sim.trace import EventLog
 
 NODES = [NodeId(f"n{number}") for number in range(5)]
 ADDRESSES = {node: Address(node, 7381) for node in NODES}

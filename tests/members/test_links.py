@@ -6,7 +6,7 @@ from typing import Any
 
 from sadik.ids import NodeId
 from sadik.members.layout_change import LayoutChange
-from sadik.sim.outside import NodeClock
+from sadik.sim.runtime.outside import NodeClock
 from tests.comms.worlds import until
 from tests.members.cluster import CLUSTER_ID, CONFIG, Disk, Runner, ask_seeds
 from tests.network import ScriptedNetwork, run

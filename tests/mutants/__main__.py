@@ -15,7 +15,7 @@ from sadik.cli.session import people
 from sadik.cli.sim import play_file, progress_bar
 from sadik.cli.tables import table
 from sadik.plurals import counted
-from sadik.sim.scenario import parse
+from sadik.sim.scenarios.scenario import parse
 from tests.mutants.catalogue import MUTANTS, WITHOUT, by_name, chosen
 from tests.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_by_name
 from tests.mutants.mutant import Mutant

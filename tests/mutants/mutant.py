@@ -11,7 +11,7 @@ from typing import Any
 
 from sadik.api.resp.commands import table
 from sadik.commands.command import Command
-from sadik.sim.profiles import PROFILES
+from sadik.sim.profiles.catalogue import PROFILES
 
 
 @dataclass(frozen=True, slots=True)

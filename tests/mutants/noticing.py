@@ -25,9 +25,9 @@ from typing import Any, TypeVar
 import pytest
 from hypothesis import Phase, settings
 
-from sadik.sim.cluster import formed_disks
-from sadik.sim.profiles import PROFILES, draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.nodes.cluster import formed_disks
+from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.run import run_plan
 from tests.mutants.mutation import Mutation, are_apart, planted_together
 from tests.mutants.planting import Loaded, listen, probed
 

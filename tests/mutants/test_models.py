@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from sadik.sim.cluster import formed_disks
 from sadik.sim.history import History
 from sadik.sim.latency import Constant
-from sadik.sim.scenario import parse
-from sadik.sim.stage import play
+from sadik.sim.nodes.cluster import formed_disks
+from sadik.sim.scenarios.scenario import parse
+from sadik.sim.scenarios.stage import play
 from sadik.sim.testbed import Testbed, measure, recording, steady
 from sadik.study.histories.accesses import of_run, read_run
 from sadik.study.histories.scenarios import scenario_of

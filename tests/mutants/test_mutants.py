@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from sadik.sim.profiles import draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_plan
 from tests.mutants.catalogue import MUTANTS, ROWS, WITHOUT, by_name, chosen
 from tests.mutants.claims import STORIES, broken_claims
 from tests.mutants.hunt import hunt, run_mutated

@@ -40,10 +40,10 @@ from sadik.node.environment import Environment, open_engine, open_hint_engine
 from sadik.node.identity import IdentityRecord
 from sadik.node.quorums.options import ANY_ORDER, RequestOptions
 from sadik.settings import Address
-from sadik.sim.files import SimFiles
-from sadik.sim.loop import VirtualLoop
-from sadik.sim.node import HINT_TABLES
-from sadik.sim.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWorker
+from sadik.sim.nodes.node import HINT_TABLES
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.loop import VirtualLoop
+from sadik.sim.runtime.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWorker
 from sadik.storage.engine import Engine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import Client, resp_server

@@ -30,7 +30,7 @@ from sadik.node.repair.exchange_messages import Begin, decode_question
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Entry
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.record_engine import Record, Unreadable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from sadik.sim.faults import Fault
+from sadik.sim.runtime.disk_faults import Fault
 from tests.node.cluster import Cluster
 
 SICK = "n3"

@@ -9,8 +9,8 @@ from sadik.kernels import digest, versions
 from sadik.node.data.items import Item
 from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hints import HintStore
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock

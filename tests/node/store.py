@@ -17,7 +17,7 @@ from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.garbage_collection.collector import Collector
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 

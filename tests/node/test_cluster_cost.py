@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from sadik.sim.loop import run
+from sadik.sim.runtime.loop import run
 from tests.api.resp_node import OK, bulk, command
 from tests.network import ScriptedLoop
 from tests.node.cluster import GET, SET, Cluster, cluster

@@ -14,7 +14,7 @@ from sadik.kernels import versions
 from sadik.members.layout_change import LayoutChange
 from sadik.members.staging import LayoutState
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.members.layouts import A, founded
 from tests.node.cluster import GET, SET, cluster, run
 

@@ -17,7 +17,7 @@ from sadik.commands.sibling_values import SiblingValues
 from sadik.errors import InvalidRequest, SadikError
 from sadik.ids import NodeId
 from sadik.node.quorums.options import RequestOptions
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.node.cluster import (
     GET,
     SET,

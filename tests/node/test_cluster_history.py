@@ -19,8 +19,8 @@ from sadik.kernels import versions
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import RequestOptions
 from sadik.settings import Address
-from sadik.sim.files import Fault, SimFiles
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.files import Fault, SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import OK
 from tests.node.cluster import SET, Cluster, Ledger, cluster, dots, run
 

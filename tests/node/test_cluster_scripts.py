@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.api.resp.server import RespServer
-from sadik.sim.files import UNLIMITED
+from sadik.sim.runtime.files import UNLIMITED
 from tests.api.resp_node import OK, bulk, command
 from tests.features.consistent.stories import exact_cluster, replicas_of
 from tests.node.cluster import cluster, run

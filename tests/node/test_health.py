@@ -22,7 +22,7 @@ from sadik.members.health import MemberHealth
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth, is_refusal
-from sadik.sim.outside import EPOCH_MS, SeededEntropy
+from sadik.sim.runtime.outside import EPOCH_MS, SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 

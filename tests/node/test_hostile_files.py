@@ -16,7 +16,7 @@ import pytest
 from sadik.errors import SadikError
 from sadik.kernels import segment
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.manifest import MANIFEST_FILE

@@ -21,8 +21,8 @@ from sadik.node.identity import (
     read,
     read_or_found,
 )
-from sadik.sim.faults import Fault
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.disk_faults import Fault
+from sadik.sim.runtime.files import SimFiles
 from tests.installed import installed
 
 

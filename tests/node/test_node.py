@@ -10,8 +10,8 @@ from functools import partial
 import pytest
 
 from sadik.errors import CorruptRecord, StorageFailed, WrongFormat
-from sadik.sim.files import Fault, SimFiles
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.files import Fault, SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import DIRECTORY, HandWorker, configuration, start_world
 from tests.clocks import HandClock
 from tests.node.cluster import cluster, run

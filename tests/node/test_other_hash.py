@@ -11,9 +11,9 @@ import pytest
 from sadik.client.routes import Routes
 from sadik.kernels import digest
 from sadik.node import identity as births
-from sadik.sim.run import run_seed
-from sadik.sim.scenario import parse
-from sadik.sim.stage import play
+from sadik.sim.profiles.run import run_seed
+from sadik.sim.scenarios.scenario import parse
+from sadik.sim.scenarios.stage import play
 from tests.api.conftest import redis as redis
 from tests.api.resp_harness import REDIS_SERVER
 from tests.backup.every_kind import check_restore_of_every_kind

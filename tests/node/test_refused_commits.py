@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.files import UNLIMITED
+from sadik.sim.runtime.files import UNLIMITED
 from tests.api.random_scripts import RandomScripts
 from tests.api.resp_node import command
 from tests.node.cluster import BUCKET, Cluster, NodeClient, cluster, replace_steps, run

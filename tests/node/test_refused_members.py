@@ -12,7 +12,7 @@ import random
 import msgspec
 import pytest
 
-from sadik.sim.files import UNLIMITED
+from sadik.sim.runtime.files import UNLIMITED
 from tests.api.resp_node import command
 from tests.node.cluster import BUCKET, NodeClient, cluster, run
 

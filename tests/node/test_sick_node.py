@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.files import UNLIMITED
+from sadik.sim.runtime.files import UNLIMITED
 from tests.api.resp_node import bulk, command
 from tests.node.cluster import Cluster, cluster, run
 from tests.node.faults import SICK, fail_syncs, fail_writes, fill_disk

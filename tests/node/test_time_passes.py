@@ -23,7 +23,7 @@ import pytest
 from sadik.api.backups import backups_of
 from sadik.api.http import HttpServer
 from sadik.metrics.registry import Registry
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.api.resp_node import FakeTransport, bulk, command
 from tests.node.cluster import Cluster, cluster, run
 

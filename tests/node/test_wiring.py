@@ -12,7 +12,7 @@ from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.embedded import EmbeddedNode
 from sadik.node.hooks import Feature
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.network import in_virtual_time, pass_ms
 from tests.node.cluster import BUCKET, core_cluster
 from tests.node.coordinator.scripted_peers import item_of, version

@@ -9,7 +9,7 @@ import pytest
 
 from sadik.node.background import BackgroundJob, BackgroundRunner, BackgroundWorker, computed, wait_all
 from sadik.node.pace import AdmissionController, Pace
-from sadik.sim.outside import NodeClock
+from sadik.sim.runtime.outside import NodeClock
 from tests.api.resp_node import HandWorker
 from tests.network import in_virtual_time, pass_ms
 

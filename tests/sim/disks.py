@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 
 from sadik.env.files import File
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 
 
 def disk(**options: int) -> SimFiles:

@@ -7,10 +7,10 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from sadik.sim.loop import Process, VirtualLoop, run
-from sadik.sim.network import Network
-from sadik.sim.path import Weather
-from sadik.sim.trace import EventLog
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.loop import Process, VirtualLoop, run
+from sadik.sim.runtime.network import Network
+from sadik.sim.runtime.path import Weather
 
 A, B = "10.0.0.1", "10.0.0.2"
 

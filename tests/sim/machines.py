@@ -6,13 +6,13 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from sadik.sim.client import OperationJournal, SimClient
-from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.history import History
-from sadik.sim.loop import VirtualLoop, run
-from sadik.sim.outside import true_ms
+from sadik.sim.nodes.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.loop import VirtualLoop, run
+from sadik.sim.runtime.outside import true_ms
 from sadik.sim.shape import Shape
-from sadik.sim.trace import EventLog
 
 T = TypeVar("T")
 

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from sadik.members.placements import Placement
-from sadik.sim.operators import with_placement_changes
-from sadik.sim.profiles import PROFILES, draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.operators import with_placement_changes
+from sadik.sim.profiles.run import run_plan
 
 PLACEMENTS = [Placement("tokens", 2), Placement("copysets", 2)]
 

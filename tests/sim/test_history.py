@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.causality import VersionSet
-from sadik.sim.changes import TypedRequest
+from sadik.sim.clients.changes import TypedRequest
 from sadik.sim.history import (
     RECORD_CLASSES,
     Bound,

@@ -18,9 +18,9 @@ from pathlib import Path
 import pytest
 
 from sadik.sim.checkers import CHECKERS
-from sadik.sim.plan import Plan, decode_plan
-from sadik.sim.profiles import PROFILES, draw_plan
-from sadik.sim.run import run_plan
+from sadik.sim.profiles.catalogue import PROFILES, draw_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.profiles.run_plan import Plan, decode_plan
 
 DIRECTORY = Path(__file__).with_name("regressions")
 FILES = sorted(DIRECTORY.glob("*.toml"))

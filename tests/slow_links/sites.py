@@ -18,13 +18,13 @@ import msgspec
 from sadik.client.connection import Lost
 from sadik.client.replies import encode
 from sadik.settings import Address
-from sadik.sim.cluster import SimCluster, without_logs
-from sadik.sim.http_client import parse_response, send_request
-from sadik.sim.loop import Process, VirtualLoop, run
-from sadik.sim.node import HTTP_PORT
-from sadik.sim.path import Weather
+from sadik.sim.clients.http_client import parse_response, send_request
+from sadik.sim.nodes.cluster import SimCluster, without_logs
+from sadik.sim.nodes.node import HTTP_PORT
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.loop import Process, VirtualLoop, run
+from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import shipped
-from sadik.sim.trace import EventLog
 from tests.commands.nodes import Error, parse
 
 ROUND_TRIPS_MS = (2, 200, 1500)

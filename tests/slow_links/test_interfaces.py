@@ -13,9 +13,9 @@ from sadik.client import Client, Limits, SyncClient
 from sadik.client.connection import Connection, Greeting
 from sadik.client.replies import encode
 from sadik.settings import Address
-from sadik.sim.http_client import over_http
-from sadik.sim.node import HTTP_PORT
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.clients.http_client import over_http
+from sadik.sim.nodes.node import HTTP_PORT
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.slow_links.sites import at_distance
 
 KEYS = 16

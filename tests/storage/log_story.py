@@ -10,8 +10,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from sadik.errors import StorageError, StorageFailed
-from sadik.sim.files import CrashPoint, SimFiles
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.files import CrashPoint, SimFiles
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
 

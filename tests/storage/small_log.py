@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sadik.errors import CorruptRecord
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from tests.storage.log_story import DIRECTORY, digest, open_log
 

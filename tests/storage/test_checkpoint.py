@@ -10,7 +10,7 @@ import pytest
 
 from sadik.env.files import SystemFiles
 from sadik.errors import StorageFailed
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.checkpoint import Checkpoint
 from sadik.storage.log_engine import LogEngine
 

@@ -11,7 +11,7 @@ import pytest
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import Buffer
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage import compaction
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.removals import Removals

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sadik.errors import CorruptRecord
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import ERROR
 from sadik.storage.log_engine import LogEngine
 from tests.storage.log_story import digest, open_log

@@ -11,7 +11,7 @@ import pytest
 from docs.example.sadik_example.engine import SqliteEngine
 from sadik.errors import CorruptRecord, StorageError
 from sadik.kernels.reference.segment import FLAG_DEAD
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage import EngineSetup, LogEngine, MemoryEngine
 from sadik.storage.log_copy import LogCopy
 from sadik.testing.suites.engine_calls import digest, in_order, packed, walk

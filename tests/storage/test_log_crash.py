@@ -8,7 +8,7 @@ import random
 import pytest
 
 from sadik.errors import StorageError, StorageFailed
-from sadik.sim.files import CrashPoint, Fault, SimFiles
+from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from tests.storage.log_story import KEYS, Story, contents, digest, open_log
 

@@ -15,7 +15,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord, InternalError, StorageError, StorageFailed
 from sadik.kernels import keydir
-from sadik.sim.files import CrashPoint, Fault, SimFiles
+from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_files import Log, SegmentWriter
 from sadik.storage.segment_file import LOG
 from tests.storage.log_story import Story, contents, digest, open_log, segments

@@ -16,7 +16,7 @@ import pytest
 from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord, InvalidRequest, StorageError, StorageFailed, StorageFull
 from sadik.kernels import segment
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import (
     COPY,

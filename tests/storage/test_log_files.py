@@ -8,8 +8,8 @@ import pytest
 
 from sadik.errors import StorageError, StorageFailed, StorageFull
 from sadik.kernels import keydir
-from sadik.sim.files import Fault, SimFiles
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.files import Fault, SimFiles
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_files import DAMAGES_KEPT, Damage, Log, SegmentWriter
 from sadik.storage.segment_file import DATA_START, LOG, segment_name
 from tests.clocks import HandClock

@@ -12,7 +12,7 @@ import random
 import pytest
 
 from sadik.errors import CorruptRecord, DirectoryLocked, InvalidRequest, StorageError, StorageFull
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import CHUNK_BYTES, MARK_BYTES
 from tests.clocks import HandClock

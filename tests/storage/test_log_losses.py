@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 
 from sadik.errors import CorruptRecord, StorageFull
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.log_engine import LogEngine
 from tests.clocks import HandClock
 from tests.storage.log_story import DIRECTORY, digest, open_log, segments, settle

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from sadik.node.maintenance import compact
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import OK, HandWorker, command, configuration, start_world
 from tests.clocks import HandClock
 

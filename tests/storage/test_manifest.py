@@ -9,7 +9,7 @@ import pytest
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
-from sadik.sim.files import Fault, SimFile, SimFiles
+from sadik.sim.runtime.files import Fault, SimFile, SimFiles
 from sadik.storage.manifest import ListedSegment, ListedValue, Manifest, read_manifest
 from sadik.storage.segment_file import SegmentHeader
 

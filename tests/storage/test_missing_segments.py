@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sadik.errors import CorruptRecord, StorageError, WrongFormat
-from sadik.sim.files import CrashPoint, SimFiles
+from sadik.sim.runtime.files import CrashPoint, SimFiles
 from sadik.storage.log_engine import LogEngine
 from tests.storage.log_story import (
     DIRECTORY,

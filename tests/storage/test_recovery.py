@@ -9,7 +9,7 @@ import random
 import pytest
 
 from sadik.errors import CorruptRecord, StorageError
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.log_engine import LogEngine
 from tests.storage.log_story import DIRECTORY, as_version_1, contents, digest, open_log

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.compaction import Compactor
 from sadik.storage.removals import Removals
 from sadik.storage.segment_file import IndexEntry

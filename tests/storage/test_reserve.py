@@ -11,7 +11,7 @@ import pytest
 
 from sadik.errors import StorageFull
 from sadik.kernels import segment
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.reserve import check_free, only_buries
 from tests.storage.log_story import DIRECTORY, digest, settle

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.kernels import segment
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage import snapshot
 from sadik.storage.segment_file import (
     DATA_START,

@@ -13,7 +13,7 @@ import pytest
 from sadik.env.clock import SystemClock
 from sadik.env.worker import Done, Work, attempt
 from sadik.errors import StorageFailed
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import SyncRequest
 from sadik.storage.service import SyncMode, SyncService
 from tests.storage.log_story import digest, open_log

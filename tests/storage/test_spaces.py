@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 from sadik.kernels import keydir, segment
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.storage.log_story import DIRECTORY, digest, open_log, settle
 
 FIRST = f"{DIRECTORY}/0000000001.segment"

@@ -11,7 +11,7 @@ import pytest
 
 from sadik.errors import CorruptRecord, StorageError, StorageFailed, StorageFull
 from sadik.kernels import segment
-from sadik.sim.files import CrashPoint, Fault, SimFiles
+from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.segment_file import DATA_START, SegmentHeader, write_whole
 from sadik.testing.suites.engine_calls import BatchColumns, packed

@@ -8,15 +8,15 @@ import pytest
 
 from sadik.cli.main import main
 from sadik.errors import InvalidRequest
-from sadik.sim.changes import TypedRequest
+from sadik.sim.clients.changes import TypedRequest
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, Seen
 from sadik.sim.inner_records import Holding, Message
 from sadik.sim.latency import Constant
-from sadik.sim.queues import QueueRequest
-from sadik.sim.recording import encode_run
-from sadik.sim.scenario import parse
-from sadik.sim.stage import play
+from sadik.sim.records.recording import encode_run
+from sadik.sim.scenarios.scenario import parse
+from sadik.sim.scenarios.stage import play
 from sadik.sim.testbed import measure, recording, steady
 from sadik.study.round_trips import RoundTrips
 from sadik.study.setting import Setting, on_cluster

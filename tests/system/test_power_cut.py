@@ -12,7 +12,7 @@ What is checked, per key, whose states are known in the order of its client's co
 * nothing is unreadable, and nothing is counted as rot: a torn tail is what a power cut leaves;
 * what was found once is not lost by the next cut: reopening made it durable.
 
-The disk is ``sadik.sim.files``; everything above it is the shipped code.
+The disk is ``sadik.sim.runtime.files``; everything above it is the shipped code.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import Any
 import pytest
 
 from sadik.env.worker import Done, Work
-from sadik.sim.files import CrashPoint, SimFiles
+from sadik.sim.runtime.files import CrashPoint, SimFiles
 from tests.api.resp_node import Client, HandClock, HandWorker, World, command, configuration, start_world
 
 CLIENTS = 3

@@ -8,8 +8,8 @@ from typing import Final
 from sadik.sim.checkers.oracle import Oracle, StaleRead, Violation, name
 from sadik.sim.checkers.quorum import is_strict, writes_without_quorum
 from sadik.sim.checkers.reach import ReachableNodes
+from sadik.sim.clients.values import decode_value
 from sadik.sim.history import FaultKind, Operation
-from sadik.sim.values import decode_value
 
 READ_FAULTS: Final[tuple[FaultKind, ...]] = ("eio", "flip")
 DISK_FULL_ERRORS: Final = ("OOM", "StorageFull")

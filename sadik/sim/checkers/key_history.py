@@ -25,7 +25,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sadik.client.contexts import seen_by
-from sadik.sim.changes import TypedRequest
+from sadik.sim.clients.changes import TypedRequest
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.history import (
     Dot,
     Flush,
@@ -33,7 +34,6 @@ from sadik.sim.history import (
     Seen,
     StoredSet,
 )
-from sadik.sim.queues import QueueRequest
 
 FOREVER = float("inf")
 

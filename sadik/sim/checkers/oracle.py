@@ -6,8 +6,10 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
-from sadik.sim.changes import TypedRequest
 from sadik.sim.checkers.key_history import FOREVER, TICK_MS, KeyHistory, bits, start_order, until
+from sadik.sim.clients.changes import TypedRequest
+from sadik.sim.clients.queues import QueueRequest
+from sadik.sim.clients.values import decode_value
 from sadik.sim.history import (
     NEVER,
     Fault,
@@ -18,8 +20,6 @@ from sadik.sim.history import (
     Recovery,
     StoredSet,
 )
-from sadik.sim.queues import QueueRequest
-from sadik.sim.values import decode_value
 
 ENDS: tuple[FaultKind, ...] = ("crash", "power_cut")
 """The faults during which a node is down."""

@@ -7,7 +7,7 @@ from itertools import combinations
 
 from sadik.sim.checkers.key_history import until
 from sadik.sim.checkers.oracle import Oracle, Violation
-from sadik.sim.queues import QueueRequest
+from sadik.sim.clients.queues import QueueRequest
 
 
 class _QueueHistory:

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from sadik.sim.changes import TypedRequest, command_of
 from sadik.sim.checkers.key_history import until
 from sadik.sim.checkers.oracle import Oracle, Violation
+from sadik.sim.clients.changes import TypedRequest, command_of
 
 
 class _ElementHistory:

@@ -10,13 +10,13 @@ from sadik.client.answers import MAYBE_APPLIED
 from sadik.client.connection import Lost
 from sadik.client.replies import ErrorReply, encode
 from sadik.settings import Address
-from sadik.sim.client import OperationJournal, client_host
+from sadik.sim.clients.client import OperationJournal, client_host
+from sadik.sim.clients.http_client import over_http
+from sadik.sim.clients.replies import TIMED_OUT, Connections
 from sadik.sim.exact.model import keys_of
 from sadik.sim.exact.steps import EXACT, SEEN, ExactRequest, ExactStep
-from sadik.sim.http_client import over_http
-from sadik.sim.loop import Process
-from sadik.sim.node import HTTP_PORT
-from sadik.sim.replies import TIMED_OUT, Connections
+from sadik.sim.nodes.node import HTTP_PORT
+from sadik.sim.runtime.loop import Process
 
 _HTTP_COMMANDS: Final = {"GET": b"SADIK.GET", "SET": b"SADIK.PUT", "UNLINK": b"SADIK.DEL"}
 _RESULT_ERRORS: Final = ("ERR", "WRONGTYPE", "CROSSSLOT")

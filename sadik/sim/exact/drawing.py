@@ -11,8 +11,8 @@ from typing import Final
 from sadik.sim.exact.model import keys_of
 from sadik.sim.exact.steps import KEYS, ExactStep, Way, key_of
 from sadik.sim.history import FaultKind
-from sadik.sim.operators import draw_rearrangements
-from sadik.sim.plan import Disturbance, Plan, Rearrangement
+from sadik.sim.profiles.operators import draw_rearrangements
+from sadik.sim.profiles.run_plan import Disturbance, Plan, Rearrangement
 
 Moment = tuple[float, int]
 """The time at which a fault begins or ends, and the node that it hits."""

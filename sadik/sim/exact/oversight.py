@@ -11,15 +11,15 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.term import Term
 from sadik.features.consistent.voting import CONDITIONS, SOUND
 from sadik.kernels import versions
-from sadik.sim.client import OperationJournal
-from sadik.sim.cluster import SimCluster, entries_of
+from sadik.sim.clients.client import OperationJournal
 from sadik.sim.exact.client import ExactClient
 from sadik.sim.exact.drawing import CLIENTS, keys_in
 from sadik.sim.exact.steps import EXACT, ExactStep
-from sadik.sim.findings import Findings
-from sadik.sim.node import SimNode
-from sadik.sim.plan import Plan
-from sadik.sim.sometimes import RareStateCounts
+from sadik.sim.nodes.cluster import SimCluster, entries_of
+from sadik.sim.nodes.node import SimNode
+from sadik.sim.profiles.run_plan import Plan
+from sadik.sim.records.findings import Findings
+from sadik.sim.records.sometimes import RareStateCounts
 
 SERVE_WITHIN_S: Final = 15.0
 """Once all nodes know of each other again, each key must be served within so many seconds."""

@@ -12,8 +12,8 @@ from sadik.sim.laws.drawing import draw_trial
 from sadik.sim.laws.plan import REPLICAS, Act, TrialPlan
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Finding, Law, Verdict
-from sadik.sim.seeds import RECHECK_EVERY, run_seeds
-from sadik.sim.shrink import Shrinker
+from sadik.sim.profiles.shrink import Shrinker
+from sadik.sim.runtime.seeds import RECHECK_EVERY, run_seeds
 
 
 @dataclass(slots=True)

@@ -14,10 +14,10 @@ from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.client.replies import ErrorReply, encode
 from sadik.errors import InvalidRequest
-from sadik.sim.http_client import parse_response, send_request
+from sadik.sim.clients.http_client import parse_response, send_request
+from sadik.sim.clients.replies import TIMED_OUT, outcome_of, wait_for_reply
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.trial import Trial
-from sadik.sim.replies import TIMED_OUT, outcome_of, wait_for_reply
 
 PATIENCE_BEATS: Final = 4
 """A patient client waits this long for a reply, which is longer than the time limit of a node."""

@@ -7,11 +7,11 @@ import random
 from sadik import client as library
 from sadik.client.connection import Lost
 from sadik.errors import SadikError
-from sadik.sim.http_client import over_http
+from sadik.sim.clients.http_client import over_http
 from sadik.sim.laws.calls import Call, Word
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 
 
 class HttpClient(Client):

@@ -18,9 +18,6 @@ from sadik.errors import StorageError
 from sadik.ids import node_of
 from sadik.node.identity import FROM_BACKUP
 from sadik.settings import Address
-from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks
-from sadik.sim.faults import CrashPoint
-from sadik.sim.files import UNLIMITED, SimFiles
 from sadik.sim.history import History
 from sadik.sim.laws.page_sizes import changed, drawn_page_sizes
 from sadik.sim.laws.plan import SECRET, SPARES, TrialPlan
@@ -28,16 +25,19 @@ from sadik.sim.laws.running import run_trial
 from sadik.sim.laws.steps import StepWatcher
 from sadik.sim.laws.trial import Ports, Trial
 from sadik.sim.laws.verdict import Law, Verdict
-from sadik.sim.loop import PROCESS, Process, SimulationError, VirtualLoop, run
-from sadik.sim.nemesis import Nemesis
-from sadik.sim.node import HTTP_PORT, SimNode
-from sadik.sim.outside import true_ms
-from sadik.sim.path import Weather
-from sadik.sim.plan import Disturbance
-from sadik.sim.run import capture_logs, without_gc
+from sadik.sim.nodes.cluster import FORMED_S, SimCluster, formed_disks
+from sadik.sim.nodes.node import HTTP_PORT, SimNode
+from sadik.sim.profiles.fault_injection import Nemesis
+from sadik.sim.profiles.run import capture_logs, without_gc
+from sadik.sim.profiles.run_plan import Disturbance
+from sadik.sim.records.sometimes import RareStateCounts
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.disk_faults import CrashPoint
+from sadik.sim.runtime.files import UNLIMITED, SimFiles
+from sadik.sim.runtime.loop import PROCESS, Process, SimulationError, VirtualLoop, run
+from sadik.sim.runtime.outside import true_ms
+from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import DIRECTORY, Shape, shipped
-from sadik.sim.sometimes import RareStateCounts
-from sadik.sim.trace import EventLog
 from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS
 from sadik.storage.log_engine import LogEngine

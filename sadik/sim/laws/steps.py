@@ -20,9 +20,9 @@ from sadik.ids import NodeId, node_of
 from sadik.node.barrier import Probe
 from sadik.node.purging.messages import ProofRequest, ProofStep
 from sadik.node.takeover.messages import ToldView
-from sadik.sim.node import SimNode
-from sadik.sim.trace import EventLog
-from sadik.sim.words import FrameReader
+from sadik.sim.nodes.node import SimNode
+from sadik.sim.records.trace import EventLog
+from sadik.sim.records.words import FrameReader
 
 _BY_KIND: Final[dict[int, str]] = {
     Kind.CALLS: "update forward",

@@ -9,12 +9,12 @@ from math import inf, nextafter
 from typing import Final, Literal, NamedTuple
 
 from sadik.errors import InvalidRequest
-from sadik.sim.changes import TypedRequest
 from sadik.sim.checkers.linearizability import groups_of
+from sadik.sim.clients.changes import TypedRequest
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.exact import model
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History, Operation, decode_lines
-from sadik.sim.queues import QueueRequest
 
 Kind = Literal["read", "write", "cas", "append"]
 

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 from sadik.client.answers import MAYBE_APPLIED
 from sadik.sim.history import History
-from sadik.sim.scenario import NODES_MAX, ScenarioError, parse
-from sadik.sim.stage import play
+from sadik.sim.scenarios.scenario import NODES_MAX, ScenarioError, parse
+from sadik.sim.scenarios.stage import play
 from sadik.study.histories.accesses import Access, Accesses
 from sadik.study.histories.verdicts import Verdict, judge, story
 

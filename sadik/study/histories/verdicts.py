@@ -11,7 +11,7 @@ from typing import Final
 
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
-from sadik.sim.words import text
+from sadik.sim.records.words import text
 from sadik.study.histories import exact
 from sadik.study.histories.accesses import Access, Accesses, by_key, is_distinct, is_register
 from sadik.study.histories.linearizability import is_linearizable

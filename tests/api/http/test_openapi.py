@@ -23,7 +23,7 @@ from sadik.errors import (
     WrongType,
 )
 from sadik.features.access.users import Account
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.api.http_harness import Answer, Harness, run
 from tests.api.openapi_checker import Checker, Json
 

@@ -17,11 +17,11 @@ from dataclasses import replace
 
 import pytest
 
-from sadik.sim.cluster import FORMED_S, SimCluster, formed_disks, without_logs
-from sadik.sim.loop import Process, VirtualLoop, run
-from sadik.sim.node import HTTP_PORT, RESP_PORT
+from sadik.sim.nodes.cluster import FORMED_S, SimCluster, formed_disks, without_logs
+from sadik.sim.nodes.node import HTTP_PORT, RESP_PORT
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.loop import Process, VirtualLoop, run
 from sadik.sim.shape import Shape
-from sadik.sim.trace import EventLog
 from tests.api.http_harness import Answer, Client
 from tests.api.leaks import ways
 from tests.api.leaks.marks import Bucket, Grants, draw_buckets, draw_grants, has_mark, may_read

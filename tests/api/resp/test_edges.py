@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.held_answers import HeldWorld
 from tests.api.resp_harness import Harness
 from tests.api.resp_node import OK, HandWorker, bulk, command, configuration, running

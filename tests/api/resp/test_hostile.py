@@ -23,8 +23,8 @@ from sadik.api.resp.commands import table
 from sadik.commands.glob import PATTERN_BYTES_MAX
 from sadik.kernels.native import resp as native
 from sadik.node.maintenance import compact
-from sadik.sim.files import SimFiles
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp_node import OK, Client, HandWorker, World, bulk, command, configuration, start_world
 from tests.clocks import HandClock
 from tests.kernels.fuzz_resp import Limits, cut, damage, mixed_case, one_command, run, word

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from sadik.kernels import digest, versions
 from sadik.node.data.items import digest_in
 from sadik.node.data.records import Record
-from sadik.sim.files import Fault, SimFiles
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.files import Fault, SimFiles
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.api.resp.conversations import (
     CONVERSATIONS,
     ReplyModel,

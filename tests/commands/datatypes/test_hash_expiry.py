@@ -13,7 +13,7 @@ from sadik.features.collections.reading import CollectionReader
 from sadik.kernels import versions
 from sadik.node.buckets.registry import ELEMENTS
 from sadik.node.purging import leader
-from sadik.sim.cluster import entries_of
+from sadik.sim.nodes.cluster import entries_of
 from tests.api.resp_harness import SERVERS, Harness, Redis, decode, running_redis
 from tests.commands.nodes import BUCKETS, WAYS, Caller, Nodes, parse, serving
 from tests.commands.walk import FAR_S, Walk, comparable
@@ -102,7 +102,7 @@ def test_walk_in_which_time_passes(redis: Redis, bucket: str, count: int) -> Non
                 for words, reply in zip(block, replies, strict=True):
                     assert comparable(words, reply) == comparable(words, ask(*words)), (words, block)
 
-    with patch("sadik.sim.outside.EPOCH_MS", 1000 * FAR_S):
+    with patch("sadik.sim.runtime.outside.EPOCH_MS", 1000 * FAR_S):
         run(story())
 
 

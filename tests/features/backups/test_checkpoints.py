@@ -10,7 +10,7 @@ from sadik.api.http.backup_routes import Backups
 from sadik.errors import InvalidRequest, StorageFailed, Unavailable
 from sadik.features.backups import checkpoints
 from sadik.features.backups.checkpoints import PIECE_BYTES, NodeLog
-from sadik.sim.files import Fault, SimFiles
+from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine
 from tests.api.resp_node import DIRECTORY, World

@@ -17,7 +17,7 @@ from sadik.env.files import SystemFiles
 from sadik.errors import StorageError, Unavailable
 from sadik.features.backups.checkpoints import LEASE_S, Checkpoints, NodeLog
 from sadik.node.pace import Pace
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage import EngineSetup, LogEngine
 from sadik.testing.suites.engine_calls import digest, walk
 from tests.api.resp_node import World, running

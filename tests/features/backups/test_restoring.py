@@ -9,7 +9,7 @@ from sadik.errors import InvalidRequest
 from sadik.ids import stamp_at
 from sadik.kernels import digest, versions
 from sadik.node.data.items import encode_items
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import World
 from tests.backup.stories import run_with_backups
 

@@ -14,7 +14,7 @@ from sadik.kernels import typed, versions
 from sadik.metrics.instruments import CounterChild
 from sadik.node.buckets.registry import ELEMENTS, BucketProperties
 from sadik.node.data.records import Record
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import HandClock
 from tests.kernels.fuzz_resp import command
 from tests.node.cluster import BUCKET, Cluster, cluster

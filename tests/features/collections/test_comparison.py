@@ -18,7 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, typed
 from sadik.node.data.items import HashedKey
 from sadik.node.data.store import Store
-from sadik.sim.loop import run
+from sadik.sim.runtime.loop import run
 from tests.clocks import HandClock
 from tests.node.store import BUCKET, add, record_of, store_of
 

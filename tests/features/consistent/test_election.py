@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
     at_rest,

@@ -12,7 +12,7 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.messages import End
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
     at_rest,

@@ -11,7 +11,7 @@ from sadik.errors import StorageFull
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.records import Clear
 from sadik.features.consistent.sessions import ReplicaSession
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
     UNKNOWN,

@@ -12,7 +12,7 @@ from sadik.features.consistent.following import Following
 from sadik.features.consistent.messages import Compare
 from sadik.features.consistent.sessions import ReplicaSession
 from sadik.features.consistent.voting import MIXED, SOUND
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.resp_node import OK, bulk
 from tests.features.consistent.stories import (
     accept_loss,

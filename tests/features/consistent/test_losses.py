@@ -9,7 +9,7 @@ import pytest
 
 from sadik.features.consistent.hard_state import LOSS_SHOWN_MS
 from sadik.node.buckets.registry import BucketProperties
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.node_reports import overview_of
 from tests.features.consistent.stories import (
     at_rest,

@@ -11,7 +11,7 @@ from sadik.errors import Unavailable
 from sadik.node.buckets import registry as buckets
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
-from sadik.sim.roots import merkle_roots
+from sadik.sim.nodes.roots import merkle_roots
 from tests.api.resp_node import OK, bulk, command
 from tests.features.keyspace.stories import before_order, write_keys
 from tests.node.cluster import GET, Request, cluster, run

@@ -6,7 +6,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.node.buckets.properties import BucketProperties
-from sadik.sim.cluster import entries_of
+from sadik.sim.nodes.cluster import entries_of
 from sadik.sim.testbed import measure, steady
 from tests.node.cluster import BUCKET, cluster, run
 

@@ -8,7 +8,7 @@ from sadik.api.supervision.arrangement import Arrangement
 from sadik.features.operations.bucket_summaries import keys_by_copies
 from sadik.ids import node_of, process_name
 from sadik.settings import Address
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.node.cluster import GET, SET, Cluster
 
 KEYS = [b"key%d" % number for number in range(100)]

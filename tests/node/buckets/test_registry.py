@@ -21,7 +21,7 @@ from sadik.kernels import digest, versions
 from sadik.node.buckets import registry as buckets
 from sadik.node.buckets.facts import Bucket, stored_facts
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import Engine, Entry
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine

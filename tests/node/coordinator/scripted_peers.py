@@ -27,7 +27,7 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.repair.hints import HintStore
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.service import SyncService
 from tests.api.resp_node import HandWorker, SeededEntropy

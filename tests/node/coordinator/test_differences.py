@@ -9,7 +9,7 @@ from sadik.errors import MemoryFull
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
 from sadik.node.coordinator.read_repair import ReadRepair
-from sadik.sim.outside import EPOCH_MS
+from sadik.sim.runtime.outside import EPOCH_MS
 from tests.node.coordinator.scripted_peers import (
     LAYOUT,
     ME,

@@ -15,7 +15,7 @@ from sadik.node.coordinator import refusals
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.routing import Routes
 from sadik.node.data.items import hash_names
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.memory_engine import MemoryEngine
 from tests.node.coordinator.scripted_peers import LAYOUT, Scripted, batch_of, item_of, key_elsewhere, version
 from tests.node.store import GET, SET, put, record_of

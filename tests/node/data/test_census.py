@@ -8,7 +8,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data.census import Census, marked_foreign
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.partial import PartialProofs
-from sadik.sim.cluster import entries_of
+from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import HandClock
 from tests.network import run
 from tests.node.exchange_sides import STAMP, address, deleted, name_of, one

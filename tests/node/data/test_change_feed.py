@@ -9,7 +9,7 @@ import pytest
 
 from sadik.kernels import typed
 from sadik.node.data.items import token_of
-from sadik.sim.cluster import entries_of
+from sadik.sim.nodes.cluster import entries_of
 from tests.clocks import NOON, HandClock
 from tests.node.exchange_sides import address, name_of, one
 from tests.node.store import BUCKET, add, put, record_of, store_of

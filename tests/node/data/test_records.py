@@ -11,7 +11,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data import records
 from sadik.node.data.amounts import UNIT
 from sadik.node.data.records import Record, draw_actor, require_values
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from tests.clocks import NOON, HandClock
 from tests.node.store import BUCKET, add, put, record_of, store_of
 

@@ -13,7 +13,7 @@ from sadik.ids import stamp_at
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.stamps import StampBound
 from sadik.node.data.store import Store
-from sadik.sim.outside import SeededEntropy
+from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage import LogEngine, MemoryEngine
 from tests.clocks import NOON, HandClock
 

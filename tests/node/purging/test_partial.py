@@ -7,8 +7,8 @@ import pytest
 from sadik.client.contexts import covers, seen_by
 from sadik.members.proof_record import OLD_COPY
 from sadik.node.quorums.options import RequestOptions
-from sadik.sim.cluster import entries_of
-from sadik.sim.files import SimFiles
+from sadik.sim.nodes.cluster import entries_of
+from sadik.sim.runtime.files import SimFiles
 from tests.backup.stories import disk_of
 from tests.node.cluster import BUCKET, run
 from tests.node.purging.stories import call, forget, holders, proving, restore

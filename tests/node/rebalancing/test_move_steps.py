@@ -15,7 +15,7 @@ from sadik.node.pace import AdmissionController, Pace
 from sadik.node.rebalancing import moves
 from sadik.node.rebalancing.cleanup import CleanupProgress
 from sadik.node.rebalancing.copying import CopyProgress
-from sadik.sim.outside import NodeClock
+from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
 from tests.members.layouts import layout_of, nodes_of
 from tests.network import in_virtual_time, pass_ms

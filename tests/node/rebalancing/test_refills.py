@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sadik.sim.files import SimFiles
+from sadik.sim.runtime.files import SimFiles
 from tests.api.node_reports import overview_of
 from tests.commands.nodes import done, serving, slow_link
 from tests.node.cluster import BUCKET, run

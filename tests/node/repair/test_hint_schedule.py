@@ -11,7 +11,7 @@ from sadik.members.view import View
 from sadik.node.pace import Pace
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.oversized import OversizedSets
-from sadik.sim.outside import NodeClock
+from sadik.sim.runtime.outside import NodeClock
 from sadik.storage.memory_engine import MemoryEngine
 from tests.network import in_virtual_time, pass_ms
 from tests.node.coordinator.scripted_peers import ME, THREE_SITES

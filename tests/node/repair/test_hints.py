@@ -18,7 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest, versions
 from sadik.node.repair.hint_records import Hint, OwnerRange, decode
 from sadik.node.repair.hints import OWNERS_MAX, HintStore
-from sadik.sim.files import CrashPoint, Fault, SimFiles
+from sadik.sim.runtime.files import CrashPoint, Fault, SimFiles
 from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 from sadik.storage.memory_engine import MemoryEngine

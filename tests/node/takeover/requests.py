@@ -3,7 +3,7 @@
 import asyncio
 from urllib.parse import quote
 
-from sadik.sim.node import HTTP_PORT, RESP_PORT
+from sadik.sim.nodes.node import HTTP_PORT, RESP_PORT
 
 PUT = "PUT /v1/kv/0/@ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\nold"
 WRITES = [

@@ -11,6 +11,7 @@ from sadik.causality import VersionSet
 from sadik.causality.context import context_key, encode_context
 from sadik.kernels import digest
 from sadik.sim.checkers import CHECKERS, Oracle, Violation, judge
+from sadik.sim.clients.values import encode_value
 from sadik.sim.history import (
     End,
     Flush,
@@ -28,7 +29,6 @@ from sadik.sim.history import (
     StoredSet,
     StoredValue,
 )
-from sadik.sim.values import encode_value
 
 NODES = Setup().nodes
 CONTEXT_KEY = context_key("c")

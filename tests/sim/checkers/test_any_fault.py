@@ -9,8 +9,8 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from sadik.sim.checkers import judge
+from sadik.sim.clients.values import encode_value
 from sadik.sim.history import Seen
-from sadik.sim.values import encode_value
 from tests.sim.checkers.model_store import ModelStore, invariants
 from tests.sim.checkers.random_steps import STEP, run
 

@@ -10,8 +10,8 @@ import pytest
 from sadik.kernels import versions
 from sadik.sim.checkers import Oracle
 from sadik.sim.checkers.dots import merge_is_a_join
+from sadik.sim.clients.values import encode_value
 from sadik.sim.history import Fault, Recovery, StoredSet, StoredValue
-from sadik.sim.values import encode_value
 from tests.sim.checkers.model_store import KEY, found, with_siblings
 
 

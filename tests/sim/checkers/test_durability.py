@@ -8,6 +8,7 @@ from typing import Any, Literal
 import pytest
 
 from sadik.sim.checkers import judge
+from sadik.sim.clients.values import encode_value
 from sadik.sim.history import (
     End,
     Fault,
@@ -21,7 +22,6 @@ from sadik.sim.history import (
     StoredSet,
     StoredValue,
 )
-from sadik.sim.values import encode_value
 from tests.sim.checkers.model_store import KEY, ModelStore, found
 
 Durability = Literal["always", "interval", "never", "memory"]

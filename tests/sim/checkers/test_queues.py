@@ -6,8 +6,8 @@ import pytest
 
 from sadik.sim.checkers import Oracle
 from sadik.sim.checkers.queues import jobs_are_in_the_order_of_time, no_job_comes_twice, no_job_is_lost
+from sadik.sim.clients.queues import QueueRequest
 from sadik.sim.history import Fault, History, Phase, Setup
-from sadik.sim.queues import QueueRequest
 
 FINAL_MS = 1000
 SPLIT = Fault("split", 15, 60, ("n1",), ("n2",))

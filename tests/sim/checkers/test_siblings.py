@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.sim.clients.values import encode_value
 from sadik.sim.history import Seen, StoredSet, StoredValue
-from sadik.sim.values import encode_value
 from tests.sim.checkers.model_store import KEY, ModelStore, found, held, spoil_sets, with_siblings
 
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from sadik.sim.changes import TypedRequest
 from sadik.sim.checkers import Oracle
 from sadik.sim.checkers.types import (
     answers_tell_adds_apart,
@@ -15,6 +14,7 @@ from sadik.sim.checkers.types import (
     removes_end_what_they_saw,
     scores_are_in_order,
 )
+from sadik.sim.clients.changes import TypedRequest
 from sadik.sim.history import Fault, History, Phase, Setup
 
 FINAL_MS = 1000

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from sadik.sim.exact.steps import ExactStep
-from sadik.sim.path import Weather
-from sadik.sim.plan import Plan
+from sadik.sim.profiles.run_plan import Plan
+from sadik.sim.runtime.path import Weather
 from sadik.sim.shape import Shape
 
 

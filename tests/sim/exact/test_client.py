@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sadik.sim.plan import Disturbance
-from sadik.sim.run import run_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.profiles.run_plan import Disturbance
 from tests.sim.exact.plans import plan_of
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from sadik.features.consistent import following
 from sadik.sim.exact import oversight
-from sadik.sim.plan import Disturbance
-from sadik.sim.run import replay, run_plan, run_seed
+from sadik.sim.profiles.run import replay, run_plan, run_seed
+from sadik.sim.profiles.run_plan import Disturbance
 from tests.sim.exact.plans import plan_of
 
 WRITE = 0.3, 0, "pipeline", "SET @a x"

@@ -8,9 +8,9 @@ from math import inf
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.sim.changes import TypedRequest
+from sadik.sim.clients.changes import TypedRequest
 from sadik.sim.history import Flush, History, Operation
-from sadik.sim.recording import encode_run
+from sadik.sim.records.recording import encode_run
 from sadik.study.histories.accesses import of_run, read_run
 from sadik.study.histories.formats import read_history
 from sadik.study.histories.verdicts import judge

@@ -10,9 +10,9 @@ from sadik.errors import InvalidRequest
 from sadik.sim.exact import model
 from sadik.sim.exact.steps import ExactRequest
 from sadik.sim.history import History
-from sadik.sim.profiles import draw_plan
-from sadik.sim.recording import encode_run
-from sadik.sim.run import run_seed
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_seed
+from sadik.sim.records.recording import encode_run
 from sadik.study.histories import exact
 from sadik.study.histories.formats import read_history
 from sadik.study.histories.verdicts import judge

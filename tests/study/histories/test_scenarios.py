@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from sadik.sim.history import History, Operation, Seen, Setup
-from sadik.sim.profiles import draw_plan
-from sadik.sim.run import run_plan
-from sadik.sim.scenario import parse
-from sadik.sim.stage import play
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.scenarios.scenario import parse
+from sadik.sim.scenarios.stage import play
 from sadik.study.histories.accesses import of_run
 from sadik.study.histories.scenarios import scenario_of
 from sadik.study.histories.verdicts import judge

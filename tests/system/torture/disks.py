@@ -11,9 +11,9 @@ from pathlib import Path
 from sadik.errors import SadikError
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketRegistry
-from sadik.sim.cluster import above
 from sadik.sim.history import StoredSet
-from sadik.sim.witness import address_of
+from sadik.sim.nodes.cluster import above
+from sadik.sim.nodes.witness import address_of
 from sadik.storage import LogEngine
 from tests.system.cluster_harness import ClusterNode
 

@@ -14,9 +14,9 @@ from typing import Final
 
 from sadik.kernels import digest
 from sadik.settings import Address
-from sadik.sim.changes import PREFIX
 from sadik.sim.checkers import Violation, judge
-from sadik.sim.client import OperationJournal, SimClient
+from sadik.sim.clients.changes import PREFIX
+from sadik.sim.clients.client import OperationJournal, SimClient
 from sadik.sim.history import (
     Bound,
     End,
@@ -32,9 +32,9 @@ from sadik.sim.history import (
 from sadik.sim.laws.plan import BucketPlan, TrialPlan
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Finding, Verdict
-from sadik.sim.plan import Step
-from sadik.sim.trace import EventLog
-from sadik.sim.workload import WORKLOADS
+from sadik.sim.profiles.run_plan import Step
+from sadik.sim.profiles.workload import WORKLOADS
+from sadik.sim.records.trace import EventLog
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
 from tests.system.torture import disks
 from tests.system.torture.network import Network

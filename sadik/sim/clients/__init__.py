@@ -1,0 +1,1 @@
+"""Simulated clients: their requests, their connections, and how they classify replies."""

@@ -1,0 +1,413 @@
+"""A cluster of simulated nodes: forms it, and checks whether its layouts and replicas agree."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from sadik.api.full_node import FullNode
+from sadik.errors import Unavailable
+from sadik.ids import NodeId
+from sadik.kernels import batch as columns
+from sadik.kernels import digest, typed, versions
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.quorums.options import RequestOptions
+from sadik.sim.exact.steps import EXACT
+from sadik.sim.history import StoredSet
+from sadik.sim.nodes.elements import shown_elements
+from sadik.sim.nodes.node import SimNode
+from sadik.sim.nodes.witness import BUCKET, Witness, address_of
+from sadik.sim.records.trace import EventLog
+from sadik.sim.runtime.files import SimFiles
+from sadik.sim.runtime.loop import SimulationError, VirtualLoop, run
+from sadik.sim.runtime.network import Network
+from sadik.sim.runtime.outside import true_ms
+from sadik.sim.runtime.path import Weather
+from sadik.sim.shape import Shape
+
+_POLL_S = 0.01
+_BUCKETS_PER_BATCH = 200
+_LAST_DIGEST = b"\xff" * 16
+
+
+class NotInTime(SimulationError):
+    """A condition that the simulation waited for did not hold before its deadline."""
+
+
+class SimCluster:
+    """Starts and ends the simulated nodes of one world, and says whether they agree.
+
+    Args:
+        sync_s: Mean time of a sync, whose times are distributed exponentially; or a function that gives the
+            time of the next sync.
+        watched: Whether ``witness`` sees what nodes store.
+
+    Attributes:
+        nodes: The nodes by name, in order.
+        lost: Names of the nodes that never come back.
+        forgets: Whether deletes may be old enough to be forgotten. Each node forgets them in its own time.
+    """
+
+    def __init__(
+        self,
+        shape: Shape,
+        loop: VirtualLoop,
+        trace: EventLog,
+        seed: str,
+        *,
+        weather: Weather | None = None,
+        disks: dict[str, SimFiles] | None = None,
+        sync_s: float | Callable[[], float] = 0.001,
+        with_http: bool = False,
+        watched: bool = True,
+    ) -> None:
+        self.shape = shape
+        self.loop = loop
+        self.trace = trace
+        trace.names.hasher = shape.hasher
+        self.network = Network(loop, random.Random(f"{seed}/network"), trace, weather)
+        self.witness = Witness(lambda: true_ms(loop))
+        syncs = _sync_time_source(sync_s, random.Random(f"{seed}/sync"))
+        self.lost: list[str] = []
+        self.forgets = False
+        configs = {str(config.member): config for config in shape.process_configs(everybody=bool(disks))}
+        self.nodes = {
+            name: SimNode(
+                name,
+                config.peer.host,
+                config,
+                loop=loop,
+                network=self.network,
+                trace=trace,
+                witness=self.witness if watched else None,
+                seed=seed,
+                disk=disks[name] if disks and name in disks else SimFiles(),
+                sync_s=syncs,
+                with_http=with_http,
+            )
+            for name, config in configs.items()
+        }
+
+    # Membership.
+
+    def up(self) -> list[SimNode]:
+        """The nodes that serve and are not paused, in order."""
+        return [node for node in self.nodes.values() if node.up and not node.process.paused]
+
+    def is_linked(self) -> bool:
+        """Whether every node that serves has links to all others."""
+        up = self.up()
+        return all(
+            one.node.transport.is_up(NodeId(other.name), lane)
+            for one in up
+            for other in up
+            if other is not one
+            for lane in (0, 1)
+        )
+
+    def layouts(self) -> list[str]:
+        """The distinct digests of the layouts that the serving nodes have."""
+        return list(dict.fromkeys(str(one.node.members.state.layout.digest) for one in self.up()))
+
+    def is_agreed(self) -> bool:
+        """Whether nodes have links to each other and one layout, and know who is down."""
+        up = self.up()
+        names = {one.name for one in up}
+        if len(self.layouts()) > 1 or not self.is_linked():
+            return False
+        for one in up:
+            view = one.node.members.view
+            if any((str(node) in names) != is_up for node, is_up in zip(view.nodes, view.up, strict=True)):
+                return False
+        return True
+
+    def is_ready(self) -> bool:
+        """Whether all nodes serve and agree, apart from the lost ones."""
+        return len(self.up()) >= len(self.nodes) - len(self.lost) and self.is_agreed()
+
+    # Stored data.
+
+    def preference(self, key: bytes) -> list[str]:
+        """The preference list of a key: the N primaries, then all other nodes of the layout."""
+        view = self.up()[0].node.members.view
+        partition = view.partition_of(self.shape.digest(key))
+        return [str(node) for node in view.preference(partition, len(view.nodes))]
+
+    def holdings(self, node: FullNode) -> dict[bytes, bytes | None]:
+        """A node's version sets of bucket 0, by key; None for an unreadable record."""
+        found: dict[bytes, bytes | None] = {}
+        bucket = node.buckets.get(BUCKET)
+        for entry in entries_of(node.engine):
+            name = bytes(entry.name)
+            if not name:
+                # An unreadable record has only its digest.
+                name = digest.address_name(BUCKET, self._key_of_digest(bytes(entry.digest)))
+            owner, key = address_of(name)
+            if entry.space != bucket.space or owner != BUCKET:
+                continue
+            if entry.value is None:
+                found[key] = None
+            elif visible := above(bucket.floor, bytes(entry.value)):
+                found[key] = visible
+        return found
+
+    def _key_of_digest(self, place: bytes) -> bytes:
+        """The written key that has this digest, or the digest itself if there is none."""
+        for key in dict.fromkeys(one.key for one in self.witness.minted):
+            if self.shape.digest(key) == place:
+                return key
+        return place
+
+    def hints(self) -> int:
+        """Count the hints at the serving nodes, without those for lost nodes."""
+        return sum(
+            share.hints
+            for one in self.up()
+            for owner, share in one.node.hints.owners().items()
+            if str(owner) not in self.lost
+        )
+
+    def under_way(self) -> int:
+        """Count the unfinished batches at the serving nodes."""
+        return sum(len(one.node.batches) for one in self.up())
+
+    def in_doubt(self) -> list[str]:
+        """The serving nodes of the layout whose engines may have lost unknown records."""
+        return [one.name for one in self.up() if one.node.engine.in_doubt and one.node.members.view.me >= 0]
+
+    def is_moving(self) -> bool:
+        """Whether any serving node still has a layout change in progress."""
+        return not all(one.node.members.state.layout.is_settled for one in self.up())
+
+    def differences(self, *, rot: bool) -> list[bytes]:
+        """The keys whose primaries differ, or that a node holds without being a primary.
+
+        Only serving nodes and unexpired values count (``StoredSet.lasting``).
+
+        Args:
+            rot: Whether an unreadable record counts as a difference. Nodes repair it only after a read.
+        """
+        up = self.up()
+        held = {one.name: self.holdings(one.node) for one in up}
+        view = up[0].node.members.view
+        now_ms = min(one.clock.wall_ms() for one in up)
+        found = []
+        for key in sorted({key for holding in held.values() for key in holding}):
+            place = self.shape.digest(key)
+            n = view.effective_n(self.shape.n)
+            primaries = [str(node) for node in view.preference(view.partition_of(place), n)]
+            sets = [held[name].get(key, b"") for name in primaries if name in held]
+            known = [one for one in sets if one is not None]
+            is_elsewhere = any(key in held[name] for name in held if name not in primaries)
+            if is_elsewhere or (rot and len(known) < len(sets)):
+                found.append(key)
+            elif any(one != known[0] for one in known):
+                is_typed = any(map(typed.is_typed, known))
+                lasting = [
+                    typed.look(one, 0, now_ms)
+                    if is_typed
+                    else StoredSet.decode(key, one).lasting(now_ms, forgets=self.forgets)
+                    if one
+                    else ()
+                    for one in known
+                ]
+                if any(one != lasting[0] for one in lasting):
+                    found.append(key)
+        return found + self._differing_elements(now_ms)
+
+    def _differing_elements(self, now_ms: int) -> list[bytes]:
+        """The elements whose primaries differ, or that a node holds without being a primary."""
+        up = self.up()
+        held = {one.name: shown_elements(one.node, now_ms) for one in up}
+        view = up[0].node.members.view
+        n = view.effective_n(self.shape.n)
+        found = []
+        for name, place in sorted({(name, one[0]) for some in held.values() for name, one in some.items()}):
+            primaries = [str(node) for node in view.preference(view.partition_of(place), n)]
+            holders = {holder: some[name][1] for holder, some in held.items() if name in some}
+            expected = {holder for holder in primaries if holder in held}
+            if holders.keys() != expected or len(set(holders.values())) > 1:
+                found.append(name)
+        return found
+
+    # Waiting.
+
+    async def wait_until(self, condition: Callable[[], bool], what: str, within_s: float) -> None:
+        """Let time pass until a condition holds.
+
+        Raises:
+            NotInTime: The condition is still false after ``within_s``.
+        """
+        deadline_s = self.loop.now_s + within_s
+        while not condition():
+            if self.loop.now_s >= deadline_s:
+                raise NotInTime(f"not within {within_s} s: {what}")
+            await asyncio.sleep(_POLL_S)
+
+    async def wait_for(self, works: Collection[asyncio.Task[Any]], what: str, within_s: float) -> None:
+        """Let time pass until the tasks are done. Their exceptions are not raised here.
+
+        Raises:
+            NotInTime: A task still runs after ``within_s``.
+        """
+        late = (await asyncio.wait(works, timeout=within_s))[1] if works else ()
+        if late:
+            raise NotInTime(f"not within {within_s} s: {what}")
+
+    # Start and stop.
+
+    def start(self) -> None:
+        """Start every machine."""
+        for node in self.nodes.values():
+            node.start()
+
+    async def form(self) -> None:
+        """Found the cluster on empty disks, let the others join, and commit a layout without the spares."""
+        names = self.shape.names
+        self.start()
+        await self.wait_until(
+            lambda: len(self.up()) == len(self.nodes) and self.is_linked(), "the nodes meet", 60
+        )
+        first = self.nodes[names[0]]
+        await self.wait_until(lambda: first.node.members.present() >= {*names}, "all are members", 60)
+        if len(names) > 1:
+            await self.act(first, lambda node: _join_all(node, names[1 : self.shape.nodes]))
+        await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "all have the layout", 60)
+        # The other nodes have joined with all of their processes.
+        if self.shape.processes and (count := self.shape.processes[0]) > 1:
+            await self.act(first, lambda node: node.members.commits.divide(node.members.me, count))
+            await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
+        properties = BucketProperties(n=self.shape.n, r=self.shape.r or None, w=self.shape.w or None)
+        if properties != BucketProperties():
+            properties = msgspec.structs.replace(properties, slots=self.shape.slots or msgspec.UNSET)
+            await self.act(first, lambda node: node.bucket_changes.set_properties(BUCKET, properties))
+            await self.wait_until(
+                lambda: all(one.node.buckets.get(BUCKET).properties == properties for one in self.up()),
+                "all know the bucket",
+                60,
+            )
+        if self.shape.exact_n:
+            await self.act(first, lambda node: _make_exact(node, self.shape.exact_n))
+            await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "no data moves", 60)
+        if self.shape.crowd:
+            await self.act(first, lambda node: _create_idle_buckets(node, self.shape.crowd), 600)
+            await self.wait_until(
+                lambda: len({one.node.buckets.digest() for one in self.up()}) == 1, "all know the crowd", 600
+            )
+
+    async def act(self, node: SimNode, work: Callable[[FullNode], Any], within_s: float = 30) -> Any:
+        """Run an operator's coroutine in a node's process, and return its result."""
+        task = self.loop.spawn(node.process, work(node.node), "operator")
+        await self.wait_for([task], f"what {node.name} was told to do", within_s)
+        return task.result()
+
+    async def stop(self) -> None:
+        """Stop all nodes in an orderly way."""
+        for node in self.nodes.values():
+            if node.alive:
+                node.stop()
+        await self.wait_until(lambda: not any(node.alive for node in self.nodes.values()), "the end", 60)
+
+
+def _sync_time_source(time_s: float | Callable[[], float], rng: random.Random) -> Callable[[], float]:
+    if not isinstance(time_s, float | int):
+        return time_s
+    return lambda: rng.expovariate(1 / time_s) if time_s else 0.0
+
+
+async def _join_all(node: FullNode, names: list[str]) -> None:
+    for name in names:
+        document = await node.administration.stage({"action": "join", "node": name})
+    await node.administration.commit(document["version"], force=False)
+
+
+async def _make_exact(node: FullNode, n: int) -> None:
+    """Make the exact bucket, and wait until all of its partitions have owners."""
+    with suppress(Unavailable):
+        await node.bucket_changes.set_properties(EXACT, BucketProperties(n=n, consistent=True))
+    await node.exact_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
+
+
+async def _create_idle_buckets(node: FullNode, count: int) -> None:
+    """Create ``count`` buckets with one key each."""
+    names = [digest.address_name(b"crowd-%05d" % number, b"key") for number in range(count)]
+    for first in range(0, count, _BUCKETS_PER_BATCH):
+        batch = columns.Batch()
+        for name in names[first : first + _BUCKETS_PER_BATCH]:
+            assert batch.append(columns.SET, name, b"value")
+        answered = asyncio.Event()
+        node.batches.submit(batch, [batch.count], partial(_on_answered, answered))
+        await answered.wait()
+        assert set(batch.status[: batch.count]) == {columns.OK}, "the crowd was not written"
+
+
+def _on_answered(answered: asyncio.Event, batch: columns.Batch, runs: Sequence[int]) -> None:
+    answered.set()
+
+
+def above(floor: int, encoded: bytes) -> bytes:
+    """A version set without the values that a flush at the stamp ``floor`` hides."""
+    if not floor:
+        return encoded
+    entries, values = versions.decode(encoded)
+    kept = [one for one in values if one.stamp > floor]
+    if not kept and versions.stamp_max(encoded) <= floor:
+        return b""
+    return encoded if len(kept) == len(values) else versions.encode(entries, kept)
+
+
+def entries_of(engine: Any) -> Iterator[Any]:
+    """All records of an engine."""
+    after = b""
+    while page := engine.scan(after, _LAST_DIGEST, 512):
+        yield from page
+        after = page[-1].digest
+
+
+_formed: dict[Shape, dict[str, SimFiles]] = {}
+
+FORMED_S = 60.0
+"""The virtual time between the forming of a cluster and a run on copies of its disks."""
+
+
+def formed_disks(shape: Shape) -> dict[str, SimFiles]:
+    """Copy the disks of a newly formed and stopped cluster of this shape. Returns them by node name."""
+    # An orderly stop syncs everything in each mode.
+    shape = replace(shape, sync="always")
+    if shape not in _formed:
+        _formed[shape] = _form(shape)
+    return {name: disk.fork() for name, disk in _formed[shape].items()}
+
+
+@contextmanager
+def without_logs() -> Iterator[None]:
+    """Silence the logs of nodes within the block."""
+    logger = logging.getLogger("sadik")
+    before = logger.level
+    logger.setLevel(logging.CRITICAL + 1)
+    try:
+        yield
+    finally:
+        logger.setLevel(before)
+
+
+def _form(shape: Shape) -> dict[str, SimFiles]:
+    loop = VirtualLoop(random.Random("formation"))
+
+    async def story() -> dict[str, SimFiles]:
+        trace = EventLog(loop.time)
+        cluster = SimCluster(shape, loop, trace, "formation")
+        await cluster.form()
+        await cluster.stop()
+        return {name: node.disk for name, node in cluster.nodes.items()}
+
+    with without_logs():
+        return run(story(), lambda: loop)

@@ -1,0 +1,1 @@
+"""Seeded runs of ``sadik sim run``: a profile gives a plan, and ``checkers/`` judges its history."""

@@ -1,0 +1,1 @@
+"""Scenarios: text files with commands, faults and the expected output."""

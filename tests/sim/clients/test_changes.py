@@ -1,0 +1,57 @@
+"""Changes of counters and collections, as a node takes them."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.sim.clients.changes import KEYS, TypedRequest, command_of, draw_change, take_reply
+from sadik.sim.nodes.cluster import SimCluster
+from sadik.sim.shape import Shape
+from tests.sim.machines import ask, client, play
+
+
+def test_every_change_that_is_drawn_is_one_that_its_key_takes() -> None:
+    """And a look shows what the changes before it have made."""
+
+    async def story(cluster: SimCluster) -> None:
+        one = client(cluster)
+        made: dict[tuple[bytes, bytes], TypedRequest] = {}
+        for verb in ("add", "add", "remove", "look"):
+            for place in range(4 * KEYS):
+                change = await ask(cluster, one, one.change(0, verb, place))
+                assert change.outcome == "done", (command_of(change), change.reason)
+                if verb != "look":
+                    assert change.found in ((-1,) if change.verb == "add" else (1,))
+                    made[change.key, change.element] = change
+                    continue
+                left = {element for key, element in made if key == change.key and element}
+                assert {element for element, _ in change.shown} == (set() if left else {b""})
+        for key in range(KEYS):
+            assert (await ask(cluster, one, one.change(0, "reset", key))).outcome == "done"
+            (look,) = [await ask(cluster, one, one.change(0, "look", key))]
+            assert [value for _, value in look.shown] in ([], [b"0"])
+
+    play(Shape(nodes=1, n=1), story)
+
+
+def test_increments_and_scores_of_one_run_are_different() -> None:
+    """Else a checker could not tell which of them a number lacks."""
+    amounts = [draw_change(0, "n1", 0.0, "add", 0, number).value for number in range(100)]
+    assert len({abs(int(amount)) for amount in amounts}) == 100
+    assert any(int(amount) < 0 for amount in amounts)
+
+
+@pytest.mark.parametrize(
+    ("place", "reply", "shown"),
+    [
+        (0, None, ()),
+        (0, b"-3", ((b"", b"-3"),)),
+        (1, {b"e0"}, ((b"e0", b""),)),
+        (2, {b"n1": b"5"}, ((b"n1", b"5"),)),
+        (3, [[b"e1", 2.0]], ((b"e1", b"2"),)),
+    ],
+)
+def test_an_answer_is_noted_as_elements_and_their_values(place: int, reply: object, shown: object) -> None:
+    look = draw_change(0, "n1", 0.0, "look", place, 0)
+    take_reply(look, reply)
+    assert look.shown == shown

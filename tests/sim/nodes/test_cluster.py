@@ -1,0 +1,65 @@
+"""What is seen of a simulated cluster as a whole."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.sim.nodes.cluster import NotInTime, SimCluster, formed_disks
+from sadik.sim.profiles.run_plan import Step
+from sadik.sim.shape import Shape
+from tests.sim.machines import ask, client, play
+
+
+def test_replicas_differ_until_who_was_away_has_heard_of_it() -> None:
+    async def story(cluster: SimCluster) -> None:
+        away = cluster.nodes["n3"]
+        away.kill()
+        one = client(cluster)
+        await cluster.wait_until(cluster.is_agreed, "the others know", 60)
+        assert not cluster.is_ready()
+        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        # Who does not serve is left out.
+        assert cluster.differences(rot=False) == []
+        assert cluster.hints() > 0
+        away.start()
+        await cluster.wait_until(lambda: away.up, "it serves", 60)
+        assert cluster.differences(rot=False) == [b"k1"]
+        await cluster.wait_until(lambda: not cluster.differences(rot=False), "it has heard", 60)
+        await cluster.wait_until(lambda: not cluster.hints(), "no hint is left", 60)
+        assert cluster.is_ready()
+
+    play(Shape(nodes=3), story)
+
+
+def test_a_node_that_never_comes_back_is_not_waited_for() -> None:
+    async def story(cluster: SimCluster) -> None:
+        cluster.nodes["n2"].kill()
+        with pytest.raises(NotInTime, match=r"not within 3 s: all serve"):
+            await cluster.wait_until(cluster.is_ready, "all serve", 3)
+        cluster.lost.append("n2")
+        await cluster.wait_until(cluster.is_ready, "the others serve", 3)
+
+    play(Shape(nodes=3), story)
+
+
+def test_a_key_is_held_by_the_first_nodes_of_its_order() -> None:
+    async def story(cluster: SimCluster) -> None:
+        one = client(cluster)
+        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        await cluster.wait_until(lambda: not cluster.under_way(), "all is written", 60)
+        order = cluster.preference(b"k1")
+        assert sorted(order) == sorted(cluster.nodes)
+        holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
+        assert holders == set(order[:3])
+
+    play(Shape(nodes=4), story)
+
+
+def test_disks_of_a_formed_cluster_are_copies() -> None:
+    """What one world does to them no other one sees."""
+    shape = Shape(nodes=1, n=1)
+    one, other = formed_disks(shape)["n1"], formed_disks(shape)["n1"]
+    for path in one.paths():
+        one.remove(path)
+    assert not one.paths()
+    assert other.paths()

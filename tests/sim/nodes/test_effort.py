@@ -1,0 +1,65 @@
+"""Turns of a node's event loop that touch too much fail a run, which names the step."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from sadik.commands import native
+from sadik.sim.nodes import effort
+from sadik.sim.nodes.effort import KEYS_PER_ITEM, KEYS_READ, TOUCHED_MAX, CountingDict, TurnCounter
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.runtime.loop import Process, VirtualLoop
+
+
+def test_a_turn_is_counted_from_its_beginning_and_told_once() -> None:
+    loop, told = VirtualLoop(), list[str]()
+    process = Process("n1.1")
+    counted = TurnCounter(loop, process, told.append)
+    table = CountingDict({number: number for number in range(TOUCHED_MAX)}, counted.touch, "buckets")
+
+    def walk(times: int) -> None:
+        for _ in range(times):
+            assert list(table) == list(table.values())
+
+    process.context.run(walk, 3)
+    assert counted.most == 0, "it does not serve yet"
+    counted._is_counting = True
+    walk(3)
+    assert counted.most == 0, "somebody else looks at it"
+    process.context.run(lambda: sum(table.keys()))
+    assert (counted.most, told) == (TOUCHED_MAX, [])
+    loop.turns += 1
+    process.context.run(counted.touch, KEYS_READ, KEYS_PER_ITEM * TOUCHED_MAX)
+    assert not told
+    process.context.run(walk, 3)
+    assert len(told) == 1
+    assert told[0].startswith(f"one turn of n1.1 touches {KEYS_PER_ITEM * TOUCHED_MAX} keys read, ")
+    loop.close()
+
+
+def test_a_request_that_walks_through_all_buckets_fails_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a bound for a small crowd; the seed is clean as long as nobody does."""
+    monkeypatch.setattr(effort, "TOUCHED_MAX", 1200)
+    plan = draw_plan(1, "calm", nodes=3, operations=20)
+    plan = replace(plan, shape=replace(plan.shape, crowd=1300))
+    assert run_plan(plan).violations == []
+
+    # Batches leave the puts to their handler, whose frame the report can name.
+    monkeypatch.setattr("sadik.node.node.ContextOperations", lambda *_: SimpleNamespace(run=lambda *_: None))
+    write = native._write
+
+    def careless(call: Any, *rest: Any) -> Any:
+        assert all(one.name for one in call.server.node.store.buckets.by_name.values())
+        return write(call, *rest)
+
+    monkeypatch.setattr(native, "_write", careless)
+    found = run_plan(plan).violations
+    assert found
+    assert {one.invariant for one in found} == {"L2"}
+    assert "buckets" in found[0].text
+    assert "commands.native." in found[0].text

@@ -1,0 +1,83 @@
+"""A simulated machine: what is left of a node that is killed, loses its power, or is paused."""
+
+from __future__ import annotations
+
+import errno
+import random
+
+import pytest
+
+from sadik.sim.nodes.cluster import SimCluster
+from sadik.sim.profiles.run_plan import Step
+from sadik.sim.runtime.files import Fault
+from sadik.sim.shape import Shape
+from tests.sim.machines import ask, client, play
+
+LAZY = Shape(nodes=1, n=1, sync="never")
+
+
+@pytest.mark.parametrize(("power", "left"), [(True, {b"k1"}), (False, set())])
+def test_a_killed_process_loses_nothing_that_it_wrote_and_a_machine_without_power_what_it_never_synced(
+    power: bool, left: set[bytes]
+) -> None:
+    async def story(cluster: SimCluster) -> set[bytes]:
+        (node,) = cluster.nodes.values()
+        one = client(cluster)
+        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        if power:
+            node.kill()
+        else:
+            node.power_cut(random.Random(1), "none")
+        assert not node.alive
+        node.start()
+        await cluster.wait_until(lambda: node.up, "it serves again", 60)
+        return set(cluster.holdings(node.node))
+
+    assert play(LAZY, story) == left
+
+
+def test_a_node_that_cannot_open_its_disk_ends_and_says_why() -> None:
+    async def story(cluster: SimCluster) -> None:
+        (node,) = cluster.nodes.values()
+        node.kill()
+        node.disk.inject(Fault("lock", errno.EIO))
+        node.start()
+        await cluster.wait_until(lambda: not node.alive, "it has ended", 60)
+        assert "Input/output error" in node.failure
+        assert not node.up
+        node.start()
+        await cluster.wait_until(lambda: node.up, "it serves again", 60)
+        assert node.failure == ""
+
+    play(LAZY, story)
+
+
+def test_a_paused_node_answers_when_it_goes_on() -> None:
+    """It is alive, and nobody is told anything."""
+
+    async def story(cluster: SimCluster) -> None:
+        (node,) = cluster.nodes.values()
+        one = client(cluster)
+        node.pause()
+        assert (node.alive, cluster.up()) == (True, [])
+        cluster.loop.call_later(0.2, node.resume)
+        began_s = cluster.loop.now_s
+        read = await ask(cluster, one, one.read(0, b"k"))
+        assert read.outcome == "done"
+        assert cluster.loop.now_s - began_s >= 0.2
+
+    play(LAZY, story)
+
+
+def test_a_wiped_disk_is_of_another_life() -> None:
+    """Its node mints under an actor that it never had."""
+
+    async def story(cluster: SimCluster) -> None:
+        node = cluster.nodes["n3"]
+        node.kill()
+        node.wipe()
+        node.start()
+        await cluster.wait_until(cluster.is_ready, "it has joined again", 60)
+        assert len(set(node.actors)) == 2
+
+    play(Shape(nodes=3), story)

@@ -1,0 +1,27 @@
+"""Merkle roots, kept and built anew."""
+
+from __future__ import annotations
+
+from sadik.sim.nodes.cluster import SimCluster
+from sadik.sim.nodes.roots import merkle_roots
+from sadik.sim.profiles.run_plan import Step
+from sadik.sim.shape import Shape
+from tests.sim.machines import ask, client, play
+
+
+def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None:
+    async def story(cluster: SimCluster) -> None:
+        node = cluster.nodes["n1"]
+        one = client(cluster)
+        trees = node.node.trees
+        await cluster.wait_until(lambda: all(map(trees.is_built, range(16))), "trees are built", 60)
+        assert merkle_roots(node.node) == ()
+        await ask(cluster, one, one.take(Step(0, 0, "mset", tuple(range(20)))))
+        roots = merkle_roots(node.node)
+        assert len(roots) > 5
+        assert all(root.kept == root.rebuilt for root in roots)
+        node.node.store.trees = None
+        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        assert sum(root.kept != root.rebuilt for root in merkle_roots(node.node)) == 1
+
+    play(Shape(nodes=3), story)

@@ -1,0 +1,12 @@
+"""Plans that are drawn for a profile."""
+
+from __future__ import annotations
+
+import pytest
+
+from sadik.sim.profiles.catalogue import draw_plan
+
+
+def test_a_profile_needs_the_machines_that_it_cuts_off() -> None:
+    with pytest.raises(ValueError, match="profile sloppy needs 4 nodes"):
+        draw_plan(1000, "sloppy", nodes=2)

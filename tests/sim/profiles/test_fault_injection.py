@@ -1,0 +1,46 @@
+"""Faults as the history has them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.profiles.run_plan import Disturbance, Step
+
+
+def test_each_failed_sync_is_on_record() -> None:
+    """Found by a seed (default/9103921): where one fault's time was not over, a second sync that failed took
+    the place of the first, and nobody knew any more why a node had refused to write before.
+    """
+    faults = (
+        Disturbance("sync_failed", 0.1, 1.4, (0,), amount=2),
+        Disturbance("crash", 0.5, 0.1, (0,), amount=1),
+        Disturbance("sync_failed", 0.7, 0.9, (0,), amount=2),
+    )
+    steps = tuple(Step(0, 0.02, "set", (number % 6,)) for number in range(70))
+    plan = replace(draw_plan(1, "syncs"), steps=steps, disturbances=faults, sessions=0, lost=())
+    result = run_plan(plan)
+    assert result.clean, result.violations
+    began_ms = result.history.runs[0].start_ms
+    failed = [one.start_ms - began_ms for one in result.history.faults if one.kind == "sync_failed"]
+    assert [100 < failed[0] < 500, 700 < failed[1] < 1500] == [True, True], failed
+
+
+def test_who_is_stopped_again_in_another_life_stays_so() -> None:
+    """Found by a seed (default/40014274): the end of a pause woke the process that had been started, and
+    stopped, since then.
+    """
+    faults = (
+        Disturbance("pause", 0.1, 1.9, (0,)),
+        Disturbance("crash", 0.4, 0.1, (0,), amount=1),
+        Disturbance("pause", 1.0, 2.0, (0,)),
+    )
+    plan = replace(draw_plan(1, "syncs"), steps=(), disturbances=faults, sessions=0, lost=())
+    result = run_plan(plan)
+    assert result.clean, result.violations
+    stopped = result.history.faults[-1]
+    seen = [one for one in result.history.suspicions if one.start_ms > stopped.start_ms]
+    assert stopped.kind == "pause"
+    assert {one.by for one in seen if one.node == stopped.nodes[0]} == {*plan.shape.names} - {*stopped.nodes}
+    assert all(one.end_ms >= stopped.end_ms for one in seen), seen

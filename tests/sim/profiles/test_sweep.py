@@ -1,0 +1,74 @@
+"""A campaign in small: a few dozen seeds. ``sadik sim run`` has the large ones."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from concurrent.futures import Future, ProcessPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+
+from sadik.cli.sim import replay_command
+from sadik.sim.profiles.catalogue import PROFILES
+from sadik.sim.profiles.sweep import CampaignOptions, CampaignSummary, run_campaign
+
+SEEDS = dict.fromkeys(PROFILES, 1) | {"default": 20}
+"""The default profile has everything; the others look closer at a part of it."""
+
+
+def report(summary: CampaignSummary, options: CampaignOptions) -> str:
+    """What has failed, and how to see it."""
+    lines = []
+    for result in summary.failed:
+        lines += [replay_command(result.seed, options), *(f"  {one}" for one in result.violations)]
+    lines += [f"{replay_command(seed, options)}: not the same twice" for seed in summary.mismatches]
+    return "\n".join(lines)
+
+
+@pytest.fixture(scope="module")
+def campaigns() -> Iterator[dict[str, Future[CampaignSummary]]]:
+    """One of each profile, two at a time."""
+    pool = ProcessPoolExecutor(2, mp_context=get_context("spawn"))
+    try:
+        yield {
+            profile: pool.submit(run_campaign, range(100, 100 + seeds), CampaignOptions(profile))
+            for profile, seeds in SEEDS.items()
+        }
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
+@pytest.mark.deep
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("profile", list(PROFILES))
+def test_seeds_are_clean(campaigns: dict[str, Future[CampaignSummary]], profile: str) -> None:
+    """No promise is broken under any mix of faults, and no run differs from itself."""
+    summary = campaigns[profile].result()
+    assert summary.succeeded(coverage=False), report(summary, CampaignOptions(profile))
+    assert summary.seeds == SEEDS[profile]
+    assert summary.checked >= 1
+
+
+@pytest.mark.deep
+def test_processes_change_nothing():
+    """Seeds are the same whichever process runs them, in whatever order, with another salt of hash()."""
+    options = CampaignOptions(operations=20)
+    hashes: dict[int, str] = {}
+    run_campaign(range(30, 42), options, on_result=lambda one: hashes.update({one.seed: one.hash}))
+    others: dict[int, str] = {}
+    summary = run_campaign(
+        range(30, 42), options, jobs=2, on_result=lambda one: others.update({one.seed: one.hash})
+    )
+    assert others == hashes
+    assert summary.seeds == 12
+
+
+def test_a_replay_command_says_all_that_matters():
+    """What is as usual is left out."""
+    assert replay_command(7, CampaignOptions()) == "sadik sim replay 7"
+    options = CampaignOptions("disks", nodes=4, operations=30, faults=False)
+    assert shlex.split(replay_command(7, options)) == [
+        *("sadik", "sim", "replay", "7", "--profile", "disks"),
+        *("--nodes", "4", "--operations", "30", "--no-faults"),
+    ]

@@ -1,0 +1,31 @@
+"""What the world says of nodes that end by themselves."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from sadik.sim.profiles.catalogue import draw_plan
+from sadik.sim.profiles.run import run_plan
+from sadik.sim.profiles.run_plan import Disturbance
+from sadik.sim.runtime.files import SimFiles
+
+
+@pytest.mark.parametrize(("full_s", "excused"), [(0.1, False), (0.5, True)])
+def test_only_a_disk_that_is_full_excuses_an_end_for_want_of_room(
+    monkeypatch: pytest.MonkeyPatch, full_s: float, excused: bool
+) -> None:
+    """One that was full earlier, and had room again, would hide whatever else keeps a node from starting."""
+
+    def tiny() -> SimFiles:
+        disk = SimFiles()
+        disk.capacity_bytes = 10
+        return disk
+
+    monkeypatch.setattr("sadik.sim.profiles.fault_injection.SimFiles", tiny)
+    faults = (Disturbance("wiped", 0.4, 0.2, (0,)), Disturbance("full", full_s, 0.2, (0,)))
+    plan = replace(draw_plan(1, "disks"), steps=(), disturbances=faults, sessions=0, lost=())
+    violations = [(one.invariant, one.text) for one in run_plan(plan).violations]
+    told = [text for invariant, text in violations if invariant == "X" and "n1 has ended by itself" in text]
+    assert (not told) is excused, violations

@@ -1,0 +1,57 @@
+"""Clocks, randomness and the worker of a simulated node."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+
+from sadik.sim.runtime.loop import VirtualLoop, run
+from sadik.sim.runtime.outside import EPOCH_MS, NodeClock, SeededEntropy, SimWorker, true_ms
+
+
+def test_a_wrong_wall_clock_leaves_the_monotonic_one_alone() -> None:
+    loop = VirtualLoop()
+
+    async def story() -> None:
+        right, wrong = NodeClock(loop), NodeClock(loop, 300)
+        assert (right.wall_ms(), wrong.wall_ms()) == (EPOCH_MS, EPOCH_MS + 300)
+        before = wrong.monotonic_ns()
+        await asyncio.sleep(1)
+        wrong.offset_ms = -200
+        assert wrong.wall_ms() == EPOCH_MS + 800
+        assert wrong.monotonic_ns() - before == right.monotonic_ns() - before == 10**9
+        assert true_ms(loop) == EPOCH_MS + 1000
+
+    run(story(), lambda: loop)
+
+
+def test_random_bytes_are_those_of_the_seed() -> None:
+    one, again, other = (SeededEntropy(seed).random_bytes(16) for seed in ("a", "a", "b"))
+    assert one == again != other
+
+
+def test_a_worker_does_one_piece_after_another() -> None:
+    """Each is done when its time is over, with the error that it has met; the end waits for none."""
+    loop = VirtualLoop()
+    done: list[tuple[str, float, OSError | None]] = []
+
+    def fail() -> None:
+        raise OSError(errno.EIO, "sync")
+
+    async def story() -> None:
+        began_s = loop.now_s
+        worker = SimWorker(loop, lambda: 0.5)
+
+        def note(name: str, error: OSError | None) -> None:
+            done.append((name, loop.now_s - began_s, error))
+
+        worker.submit(lambda: None, lambda error: note("first", error))
+        worker.submit(fail, lambda error: note("second", error))
+        await asyncio.sleep(2)
+        worker.submit(lambda: None, lambda error: note("last", error))
+        worker.close()
+        await asyncio.sleep(2)
+
+    run(story(), lambda: loop)
+    assert [(name, at_s) for name, at_s, _ in done] == [("first", 0.5), ("second", 1.0), ("last", 2.0)]
+    assert [error and error.errno for *_, error in done] == [None, errno.EIO, None]
