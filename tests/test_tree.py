@@ -88,13 +88,13 @@ EVENT_LOOP_FILES = (
     "node/takeover/service.py",
     "node/coordinator/policy_selector.py",
     "node/coordinator/waking.py",
-    "features/keyspace/failback.py",
-    "features/keyspace/pauses.py",
+    "node/keyspace/failback.py",
+    "node/keyspace/pauses.py",
     "features/keyspace/flushing.py",
     "features/transactions/calls.py",
     "features/consistent/replication.py",
     "features/consistent/records.py",
-    "features/keyspace/listing.py",
+    "node/keyspace/listing.py",
     "features/collections/preloading.py",
     "features/collections/reading.py",
     "features/collections/watches.py",
@@ -110,6 +110,9 @@ EVENT_LOOP_FILES = (
     "node/rebalancing/moves.py",
     "node/coordinator/request_batcher.py",
     "node/embedded.py",
+    "node/embedded_node.py",
+    "members/node_changes.py",
+    "features/keyspace/exact_listing.py",
     "node/joining.py",
     "node/node.py",
     "node/pace.py",
@@ -425,6 +428,9 @@ def test_simulator_draws_from_seeds():
     for path in (path for path in SOURCES if component_of(module_of(path)) == "sim"):
         for item in ast.walk(tree_of(path)):
             match item:
+                case ast.Attribute(value=ast.Name(id="random"), attr="seed" | "getstate" | "setstate"):
+                    # A user's program may call the module's functions, so the simulator seeds them.
+                    pass
                 case ast.Attribute(value=ast.Name(id="random"), attr=name) if name != "Random":
                     findings.append(f"sadik/{name_of(path)}:{item.lineno}: random.{name} has no seed")
                 case ast.Call(func=ast.Attribute(value=ast.Name(id="random"), attr="Random"), args=[]):

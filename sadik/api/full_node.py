@@ -29,11 +29,9 @@ from sadik.features.events.endings import Endings
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.expiry_checks import ExpiryChecks
 from sadik.features.events.notices import ChangeNotices
-from sadik.features.keyspace.failback import Failback
+from sadik.features.keyspace.exact_listing import ExactLister
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.listing import BucketLister
 from sadik.features.keyspace.one_coordinator import OneCoordinator
-from sadik.features.keyspace.pauses import WritePauses
 from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.administration import Administration
@@ -168,26 +166,13 @@ class FullNode(Node):
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
         exact, records, timeout_ms = self.exact, self.exact_records, self._timeout_ms
-        self.listing = BucketLister(
+        self.listing = ExactLister(
             batches, store, exact, peers, lambda: self.exchange.is_complete, timeout_ms
         )
         self.keyspace = BucketRequests(
             batches, store, peers, self.hints, exact, self.listing, members.reports, self.entropy, timeout_ms
         )
-        self.pauses = WritePauses(
-            self.barrier,
-            store,
-            sync,
-            peers,
-            self.hints,
-            self.exchange,
-            self.meter,
-            timeout_ms,
-            before_reply=lambda name: self.conversions.yield_to_driver(name),
-            running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
-            give_back=self.takeover.give_back,
-        )
-        self.add_workers(Failback(batches, self.buckets, self.takeover, self.pauses))
+        self._add_pauses()
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
         participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)
         self.conversions: Conversions = Conversions(
@@ -197,7 +182,8 @@ class FullNode(Node):
             members, store, sync, self.keyspace, flusher, records, self.pauses, self.conversions
         )
         self.buckets.before_switch.subscribe(partial(save_late_writes, self))
-        self.add_features(self.pauses, self.conversions)
+        self.pauses.before_reply = self.conversions.yield_to_driver
+        self.add_features(self.conversions)
 
     def _add_caches(self) -> None:
         self.evictor = Evictor(self, self.replication_of, self.pauses, self.bucket_changes.flush)

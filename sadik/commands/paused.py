@@ -1,4 +1,4 @@
-"""Holds back commands while the writes to their bucket are paused (``features/keyspace/pauses.py``).
+"""Holds back commands while the writes to their bucket are paused (``node/keyspace/pauses.py``).
 
 A write waits for the end of the pause. A read waits only while a conversion switches to its copy.
 """
@@ -10,8 +10,8 @@ import asyncio
 from sadik.commands.job import Job, Pipeline
 from sadik.commands.services import Services
 from sadik.errors import Misrouted
-from sadik.features.keyspace.pauses import PATIENCE_MS, being_converted
 from sadik.node.buckets.registry import Bucket
+from sadik.node.keyspace.pauses import PATIENCE_MS, being_converted
 
 
 def is_held_back(bucket: Bucket, pipeline: Pipeline, job: Job) -> bool:

@@ -15,7 +15,6 @@ from sadik.features.collections.watches import Watches
 from sadik.features.events.events import KeyEvents
 from sadik.features.events.notices import ChangeNotices
 from sadik.features.keyspace.one_coordinator import OneCoordinator
-from sadik.features.keyspace.pauses import WritePauses
 from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.limit_hits import LimitHits
 from sadik.features.operations.status_documents import StatusDocuments
@@ -29,6 +28,7 @@ from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
+from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
 from sadik.node.takeover.service import Takeover
 

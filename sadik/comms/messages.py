@@ -127,7 +127,7 @@ class Kind(IntEnum):
     CLOCK = 59
     """Asks for the receiver's latest stamp (``features/collections/clocks.py``)."""
     PAUSE = 60
-    """Pauses the writes to a bucket, or tells its facts (``features/keyspace/pauses.py``)."""
+    """Pauses the writes to a bucket, or tells its facts (``node/keyspace/pauses.py``)."""
     EVICT = 61
     """A step of the eviction of keys from a cache (``features/caches/messages.py``)."""
     CACHE = 62

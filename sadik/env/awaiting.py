@@ -55,10 +55,10 @@ async def woken(event: asyncio.Event, after_s: float | None) -> None:
             timer.cancel()
 
 
-async def until(condition: Callable[[], bool], timeout_ms: int) -> bool:
+async def until(condition: Callable[[], bool], timeout_ms: int, interval_s: float = _POLL_INTERVAL_S) -> bool:
     """Return True once a condition holds, or False when the time is over."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1000):
             while not condition():  # noqa: ASYNC110  An event would cost each request something.
-                await asyncio.sleep(_POLL_INTERVAL_S)
+                await asyncio.sleep(interval_s)
     return condition()

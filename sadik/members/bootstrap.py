@@ -127,6 +127,12 @@ def decode_answer(data: bytes) -> JoinAnswer:
     return answer
 
 
+async def ask_to_join(me: NodeId, peers: Peers, node: NodeId) -> JoinAnswer:
+    """Send JOIN to a linked node."""
+    request = encode(JoinRequest(me, LEVEL))
+    return decode_answer(await peers.call(node, Kind.JOIN, request, timeout_ms=JOIN_TIMEOUT_MS))
+
+
 def open_members(stored: Mapping[str, bytes]) -> MemberTable:
     """Load the stored members. Raises CorruptRecord."""
     table = MemberTable()
@@ -255,9 +261,7 @@ async def join(
             if node in (me, _NOBODY) or not transport.is_up(node):
                 continue
             try:
-                request = encode(JoinRequest(me, LEVEL))
-                reply = await peers.call(node, Kind.JOIN, request, timeout_ms=JOIN_TIMEOUT_MS)
-                answer = decode_answer(reply)
+                answer = await ask_to_join(me, peers, node)
             except SadikError as error:
                 reasons[node] = str(error)
                 continue

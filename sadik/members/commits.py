@@ -34,6 +34,9 @@ class Commits:
         spread: Keeps the state of the layout and tells others of it.
         tell: Brings the state to one node; returns False if the node does not answer.
         is_stored: This node has stored the state for its next start.
+    Attributes:
+        takes_turns: A commit first needs the vote of the first live node. So programs that commit at all
+            nodes at once cannot split the votes, and wait until these expire.
     """
 
     def __init__(
@@ -48,6 +51,7 @@ class Commits:
         tell: Callable[[NodeId], Coroutine[Any, Any, bool]],
         is_stored: Callable[[], bool],
     ) -> None:
+        self.takes_turns = False
         self._me = me
         self._state = state
         self._may_found = may_found
@@ -133,6 +137,9 @@ class Commits:
     async def _win_vote(self, version: int, before: Layout, force: bool) -> None:
         """Return once a majority agrees that ``version`` takes the place of the layout before."""
         request = VoteRequest(version, before.digest, self._state.export())
+        live = [node for node in before.processes if node == self._me or self._peers.is_up(node)]
+        if self.takes_turns and live and not force and (reason := await self._ask(live[0], request)):
+            raise QuorumMissed(f"node {live[0]} does not agree to layout {version}: {reason}")
         votes = await _gather_staggered(self._ask(node, request) for node in before.processes)
         error = missed(before, version, dict(zip(before.processes, votes, strict=True)))
         if not before.names and not self._may_found:

@@ -28,6 +28,7 @@ from sadik.comms.messages import DATA, Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity
 from sadik.config import ClusterConfig
+from sadik.env.awaiting import result_of
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.listeners import Listeners
@@ -265,9 +266,15 @@ class Membership:
 
     async def compute(self, work: Work) -> None:
         """Run work in the worker thread, and ignore its errors."""
-        made = asyncio.get_running_loop().create_future()
-        self._compute(work, made.set_result)
-        await made
+        await result_of(lambda done: self._compute(work, lambda error: done(None)))
+
+    async def plan_of(self, changes: Iterable[LayoutChange]) -> LayoutPlan:
+        """Plan changes of the current layout without staging them, in the worker thread."""
+        apart = LayoutState(self.state.layout, self.facts.placements)
+        for change in changes:
+            apart.stage(self._with_member_labels(change))
+        await self.compute(apart.plan_ahead())
+        return apart.plan()
 
     def plan(self, partition_bytes: int = 0) -> LayoutPlan:
         """Plan of the commit that would be made now; see ``LayoutState.plan``."""
@@ -505,6 +512,10 @@ class Membership:
         if self._running and not self._spreading:
             self._spreading = True
             self._spawn(self._spread)
+
+    async def gossip_with_all(self) -> None:
+        """Exchange all shared tables with every linked node now. Nodes that do not answer are skipped."""
+        await asyncio.gather(*map(self._gossip_with, self.linked()))
 
     async def _spread(self) -> None:
         try:

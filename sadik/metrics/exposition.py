@@ -16,7 +16,9 @@ _FAMILY: Final = re.compile(rb"^(?=# HELP )", re.MULTILINE)
 _EOF_LINE: Final = b"# EOF\n"
 
 
-def expose(registry: Registry, accept: str, labels: Mapping[str, str] | None = None) -> tuple[bytes, str]:
+def expose(
+    registry: Registry, accept: str = "", labels: Mapping[str, str] | None = None
+) -> tuple[bytes, str]:
     """Every metric as text, and its content type.
 
     Args:

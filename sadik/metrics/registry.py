@@ -53,6 +53,10 @@ class Registry(Collector):
             "Metrics that could not be read. They are missing in that answer.",
         ).child
 
+    def has(self, name: str) -> bool:
+        """Return True if a metric is declared."""
+        return name in self._names
+
     def counter(self, name: str, help_text: str, labels: Sequence[str] = ()) -> Counter:
         """Declare a counter; its name ends in ``_total``."""
         if not name.endswith("_total"):

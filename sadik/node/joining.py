@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 import msgspec
 
@@ -12,16 +14,20 @@ from sadik.comms.peers import Peers
 from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
+from sadik.env.awaiting import until
 from sadik.env.entropy import random_uint64
 from sadik.env.files import Files
+from sadik.errors import Unavailable
 from sadik.ids import NodeId
-from sadik.members.bootstrap import JoinAnswer, SeedLinks, join, open_members
+from sadik.members.bootstrap import JoinAnswer, SeedLinks, ask_to_join, join, open_members
 from sadik.members.state import MemberTable
 from sadik.node import identity
 from sadik.node.environment import Environment
 from sadik.node.identity import IdentityRecord
 
 log = logging.getLogger("sadik.process")
+
+_POLL_S: Final = 0.05
 
 Joined = tuple[IdentityRecord | None, Mapping[str, bytes]]
 
@@ -31,16 +37,21 @@ class _JoinLinks(SeedLinks, StreamLinks):
 
 
 async def join_cluster(
-    config: NodeConfig, environment: Environment, features: Sequence[str] = identity.ALL_FEATURES
+    config: NodeConfig,
+    environment: Environment,
+    features: Sequence[str] = identity.ALL_FEATURES,
+    rejoin_ms: int = 0,
 ) -> Joined:
     """Ask the seed nodes for the cluster of a new directory, until one knows it or this node founds it.
 
+    Args:
+        rejoin_ms: A node that would found a cluster alone first waits this long for its former cluster.
     Returns:
         The identity record, not written yet, and the cluster's shared state (members, layout, buckets), empty
-        for a founder; ``(None, {})`` for a directory that has a record, or without seed nodes.
+        for a founder; ``(None, {})`` for a directory that has a record, or with nobody to ask.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
-    if not config.seed_nodes:
+    if not (config.seed_nodes or rejoin_ms):
         return None, {}
     if config.storage.engine != "memory":
         files.make_directory(config.data_directory)
@@ -63,18 +74,24 @@ async def join_cluster(
     )
     transport = environment.stream_links(_JoinLinks, config, newcomer)
     peers = Peers(transport)
+    me, callers = NodeId(record.node_id), list[Identity]()
+    peers.watch(callers.append, lambda node, reason: None)
+    answer: JoinAnswer | frozenset[NodeId] | None = None
     await transport.start()
     try:
-        log.info("asking %s which cluster to join", ", ".join(map(str, config.seed_nodes)))
-        answer = await join(
-            NodeId(record.node_id),
-            peers=peers,
-            transport=transport,
-            seeds=config.seed_nodes,
-            own=[config.advertise or config.peer],
-            entropy=entropy,
-            pause=asyncio.sleep,
-        )
+        if config.seed_nodes:
+            log.info("asking %s which cluster to join", ", ".join(map(str, config.seed_nodes)))
+            answer = await join(
+                me,
+                peers=peers,
+                transport=transport,
+                seeds=config.seed_nodes,
+                own=[config.advertise or config.peer],
+                entropy=entropy,
+                pause=asyncio.sleep,
+            )
+        if rejoin_ms and not answer:
+            answer = await _rejoin(me, peers, callers, rejoin_ms)
     finally:
         await transport.stop()
     if not isinstance(answer, JoinAnswer):
@@ -96,6 +113,19 @@ async def join_cluster(
     if config.storage.engine != "memory":
         warn_of_older_life(open_members(stored), NodeId(record.node_id), config.data_directory)
     return record, stored
+
+
+async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], wait_ms: int) -> JoinAnswer | None:
+    """Ask the members of a cluster that have dialled this node. Returns None unless it is one of theirs."""
+    if not await until(lambda: any(one.cluster_id for one in callers), wait_ms, _POLL_S):
+        return None
+    while True:
+        # A cluster is known to exist, so a failure is no reason to found another.
+        for caller in dict.fromkeys([one.node for one in callers if one.cluster_id]):
+            with suppress(Unavailable):
+                answer = await ask_to_join(me, peers, caller)
+                return answer if me in open_members(answer.stored()).present() else None
+        await asyncio.sleep(_POLL_S)
 
 
 def warn_of_older_life(members: MemberTable, node: NodeId, directory: str) -> None:

@@ -49,6 +49,8 @@ from sadik.node.health import NodeHealth
 from sadik.node.hooks import Feature, Retention
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
+from sadik.node.keyspace.failback import Failback
+from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
@@ -384,6 +386,23 @@ class Node:
         margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
         self.proof_leader = ProofLeader(self.members, self.proofs, margin_ms)
         self.add_workers(self.proof_leader)
+
+    def _add_pauses(self) -> None:
+        """Add write pauses, and the failback between sites that needs them. Subclasses call this."""
+        self.pauses = WritePauses(
+            self.barrier,
+            self.store,
+            self.sync,
+            self.peers,
+            self.hints,
+            self.exchange,
+            self.meter,
+            self.config.limits.request_timeout_ms,
+            running=lambda: {self.id, *self.members.linked(), *self.batches.routes.indirect},
+            give_back=self.takeover.give_back,
+        )
+        self.add_features(self.pauses)
+        self.add_workers(Failback(self.batches, self.buckets, self.takeover, self.pauses))
 
     def _subscribe(self) -> None:
         self.buckets.on_change.subscribe(self._on_bucket)

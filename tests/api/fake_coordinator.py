@@ -15,11 +15,12 @@ from types import SimpleNamespace
 
 from sadik.commands.sibling_values import ReadOutcome
 from sadik.errors import InvalidContext, LimitReached
-from sadik.features.keyspace.messages import BucketPage, KeyExplanation, ReplicaView
+from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply
 from sadik.ids import stamp_at
 from sadik.kernels import versions
 from sadik.node.buckets.registry import BucketProperties, check_properties
+from sadik.node.keyspace.messages import BucketPage
 from sadik.node.quorums.options import RequestOptions
 
 ACTOR = 0xA11CE

@@ -15,7 +15,6 @@ import msgspec
 from sadik.commands.datatypes.strings import always_blind
 from sadik.errors import CorruptRecord, Overloaded
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.listing import BucketLister
 from sadik.ids import stamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, versions
@@ -27,6 +26,7 @@ from sadik.node.coordinator import batches
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.updates import Updates, by_key
 from sadik.node.data import batch_store
+from sadik.node.keyspace.listing import BucketLister
 from sadik.node.purging.horizon import Horizon
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import QuorumSizes, quorum_sizes_of

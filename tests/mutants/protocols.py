@@ -66,7 +66,7 @@ PROTOCOLS = {
     ),
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
-        "features/transactions/write_back.py features/keyspace/failback.py features/keyspace/pauses.py",
+        "features/transactions/write_back.py node/keyspace/failback.py node/keyspace/pauses.py",
         "node/quorums/test_s*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
         "commands/test_routing.py node/takeover/test_broken_links.py "

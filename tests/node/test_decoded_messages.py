@@ -21,11 +21,12 @@ from sadik.errors import (
 )
 from sadik.features.collections.comparison import DeltaRequest
 from sadik.features.collections.reading import CollectionRequest
-from sadik.features.keyspace.messages import ScanReply, TruncateRequest
+from sadik.features.keyspace.messages import TruncateRequest
 from sadik.features.transactions.calls import CallsOfClient
 from sadik.ids import NodeId
 from sadik.node.coordinator.refusals import decode_failures, encode_failures
 from sadik.node.coordinator.relays import RelayedSets
+from sadik.node.keyspace.messages import ScanReply
 
 NODE = NodeId("n2")
 ERRORS = [

@@ -198,6 +198,12 @@ async def test_other_features_are_refused_before_anything_is_written(tmp_path, f
         ({"engine": "log", "data": None}, "needs a directory"),
         ({"engine": dict}, "KeyValueEngine"),
         ({"transport": dict}, "must be a subclass"),
+        ({"hint_age_ms": "1 week"}, "hint_age_ms must be 1s to"),
+        ({"policies": ReadRepair}, "policies must be instances of"),
+        ({"policies": [ReadRepair(), ReadRepair()]}, "two are given"),
+        ({"registry": {}}, "registry must be a sadik.metrics.Registry"),
+        ({"join_timeout_ms": "1s"}, "join_timeout_ms must be a number"),
+        ({"secret": 7}, "secret is bytes or text"),
         ({"hash": len}, "16 bytes"),
         ({"placement": "absent"}, "no placement 'absent'"),
     ],
@@ -243,3 +249,20 @@ async def test_memory_limit_applies_to_the_process(monkeypatch):
         assert await until(lambda: node.store.memory.is_full, 60_000)
         with pytest.raises(StorageFull):
             await node.put(b"key", b"v")
+
+
+@on_real_loop
+async def test_arguments_may_have_their_natural_forms():
+    registry, policy = Registry(), ReadRepair()
+    options = {"hint_age_ms": "1h", "value_bytes_max": "2MiB", "secret": "a secret of the nodes", **PATIENT}
+    async with open_node("a", registry=registry, policies=policy, **options) as a:
+        assert (a.config.peers.hint_age_ms, a.config.limits.value_bytes_max) == (3_600_000, 2 << 20)
+        assert a.policies.read_repair is policy
+        assert b"sadik_" in expose(registry)[0]
+        await refused(open_node("b", registry=registry), InvalidRequest, "pass a new Registry")
+        async with open_node("b", seeds=[a], **options) as b:
+            await form_cluster([a, b])
+            assert [(one.name, one.address, one.in_layout) for one in a.list_members()] == [
+                ("a", a.address, True),
+                ("b", b.address, True),
+            ]

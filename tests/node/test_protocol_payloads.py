@@ -29,6 +29,7 @@ from sadik.node.buckets import facts
 from sadik.node.coordinator import refusals
 from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, WRITE, encode_items
+from sadik.node.keyspace import messages as keyspace
 from sadik.node.repair import exchange_messages as messages
 
 TEXT = (Path(__file__).resolve().parents[2] / "docs" / "inside" / "protocol.md").read_text()
@@ -40,11 +41,11 @@ SETS = (b"\0\1\2", b"\3")
 
 ANSWERED = {
     Kind.WRITE: (calls.WriteRequest, calls.WriteReply),
-    Kind.SCAN: (requests.ScanRequest, requests.ScanReply),
+    Kind.SCAN: (keyspace.ScanRequest, keyspace.ScanReply),
     Kind.COUNT: (requests.CountRequest, requests.CountReply),
     Kind.EXPLAIN: (requests.ExplainRequest, requests.ExplainReply),
     Kind.TRUNCATE: (requests.TruncateRequest, requests.TruncateReply),
-    Kind.PAUSE: (requests.PauseRequest, requests.PauseReply),
+    Kind.PAUSE: (keyspace.PauseRequest, keyspace.PauseReply),
     Kind.NEWS: (comparison.DeltaRequests, comparison.CollectionDeltas),
     Kind.MEMBERS: (reading.CollectionRequest, reading.CollectionReply),
     Kind.GOSSIP: (gossip.GossipMessage, gossip.GossipMessage),

@@ -56,7 +56,6 @@ from sadik.env.clock import Clock
 from sadik.errors import InvalidContext, InvalidRequest, LimitReached, SadikError, WrongType
 from sadik.features.access.rights import OPERATOR, Level, Right, User, refuse_spare
 from sadik.features.conversions.driver import Conversions
-from sadik.features.keyspace.listing import BucketLister
 from sadik.features.keyspace.requests import BucketRequests
 from sadik.features.operations.bucket_changes import BucketChanges
 from sadik.features.operations.status_documents import StatusDocuments
@@ -64,6 +63,7 @@ from sadik.metrics import Registry
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.readiness import Readiness
+from sadik.node.keyspace.listing import BucketLister
 from sadik.node.quorums.options import RequestOptions, parse_options
 
 if TYPE_CHECKING:

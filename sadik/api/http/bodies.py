@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sadik.api.http.limits import METADATA_BYTES_MAX
-from sadik.api.properties import decode_document as decode_document
-from sadik.api.properties import decode_properties as decode_properties
-from sadik.api.properties import properties_document as properties_document
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import CorruptRecord, InvalidRequest, LimitReached
 from sadik.ids import stamp_ms
+from sadik.node.buckets.property_documents import decode_document as decode_document
+from sadik.node.buckets.property_documents import decode_properties as decode_properties
+from sadik.node.buckets.property_documents import properties_document as properties_document
 
 if TYPE_CHECKING:
     from sadik.kernels import versions

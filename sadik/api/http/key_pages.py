@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from sadik.api.http.paths import Target, escape, parse_query
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
 from sadik.errors import InvalidRequest
-from sadik.features.keyspace.listing import BucketLister
+from sadik.node.keyspace.listing import BucketLister
 
 if TYPE_CHECKING:
     pass

@@ -33,10 +33,10 @@ from sadik.client.replies import ErrorReply
 from sadik.commands.replies import texts_of
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
-from sadik.features.keyspace.listing import BucketLister, cursor_at, position_of
-from sadik.features.keyspace.pauses import being_converted
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.keyspace.listing import BucketLister, cursor_at, position_of
+from sadik.node.keyspace.pauses import being_converted
 from sadik.node.quorums.options import RequestOptions
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from sadik.commands.command import Command, Handler
 from sadik.commands.containers import container
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import Reply, Status, unwrapped
-from sadik.features.keyspace.listing import CURSOR_BITS
 from sadik.ids import stamp_ms
 from sadik.kernels import typed, versions
 from sadik.node.buckets.key_placement import DATABASES
+from sadik.node.keyspace.listing import CURSOR_BITS
 
 SCAN_COUNT_DEFAULT: Final = 10
 SCAN_COUNT_MAX: Final = 10_000

@@ -21,13 +21,13 @@ from sadik.features.caches.messages import Bury
 from sadik.features.caches.recency import Recency
 from sadik.features.caches.replicas import EvictionProtocol
 from sadik.features.caches.uses import UseReporter
-from sadik.features.keyspace.pauses import WritePauses
 from sadik.features.transactions.interface import Replication
 from sadik.ids import NodeId
 from sadik.kernels.buffers import Buffer
 from sadik.node.background import BackgroundWorker
 from sadik.node.buckets.properties import keeps_some_keys, policy_of
 from sadik.node.buckets.registry import Bucket
+from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.storage.engine import DIGEST_BYTES

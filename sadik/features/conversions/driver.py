@@ -27,8 +27,6 @@ from sadik.features.consistent.records import ExactRecords
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant, source_of
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.messages import PauseReply
-from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, node_of
 from sadik.members import levels
@@ -39,6 +37,8 @@ from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
+from sadik.node.keyspace.messages import PauseReply
+from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import quorum_sizes_of
 

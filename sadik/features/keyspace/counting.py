@@ -17,13 +17,13 @@ from sadik.comms.endpoint import Endpoint, replies_in
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.errors import Unavailable
-from sadik.features.keyspace.listing import BucketLister, Partitions, partitions_of_bucket
 from sadik.features.keyspace.messages import CountReply, CountRequest
-from sadik.features.keyspace.pauses import outlast_switch
 from sadik.ids import NodeId
 from sadik.members.move_reports import MoveReports
 from sadik.members.view import Targets, View
 from sadik.node.data.store import Store
+from sadik.node.keyspace.listing import BucketLister, Partitions, partitions_of_bucket
+from sadik.node.keyspace.pauses import outlast_switch
 
 _PAGE_KEYS: Final = 1000
 

@@ -19,7 +19,6 @@ from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.errors import QuorumMissed, SadikError, Unavailable
 from sadik.features.keyspace.messages import TruncateReply, TruncateRequest
-from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, stamp_at
 from sadik.kernels import versions
@@ -27,6 +26,7 @@ from sadik.members.membership import Membership
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import digest_in_bucket
 from sadik.node.data.store import Store
+from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.ranges import LAST_DIGEST
 from sadik.storage.engine import Engine
 from sadik.storage.service import SyncService

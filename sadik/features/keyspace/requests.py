@@ -15,7 +15,6 @@ from sadik.features.consistent.report import PartitionOwnership, ownership_of, s
 from sadik.features.consistent.service import ExactService
 from sadik.features.consistent.voting import nodes_of
 from sadik.features.keyspace.counting import KeyCounter
-from sadik.features.keyspace.listing import BucketLister
 from sadik.features.keyspace.messages import (
     ExplainReply,
     ExplainRequest,
@@ -32,6 +31,7 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
+from sadik.node.keyspace.listing import BucketLister
 from sadik.node.quorums import selection
 from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.sizes import quorum_sizes_of

@@ -14,10 +14,10 @@ import numpy as np
 
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.errors import Unavailable
-from sadik.features.keyspace.listing import POSITION_BITS, BucketLister, position_of
 from sadik.members.view import View
 from sadik.node.buckets.registry import Bucket, BucketRegistry
 from sadik.node.data.items import digest_in_bucket
+from sadik.node.keyspace.listing import POSITION_BITS, BucketLister, position_of
 
 _CHOICES: Final = 8
 """The number of keys in one draw. With only one, a key right behind another would seldom be drawn."""

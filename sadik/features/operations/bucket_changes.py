@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Iterable, Sequence
 
 import msgspec
 import numpy as np
@@ -15,24 +14,22 @@ from sadik.features.access.rights import refuse_spare
 from sadik.features.consistent.records import ExactRecords
 from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.driver import Conversions
-from sadik.features.keyspace import pauses
 from sadik.features.keyspace.flushing import BucketFlusher
-from sadik.features.keyspace.messages import PauseRequest
-from sadik.features.keyspace.pauses import WritePauses, being_converted
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
-from sadik.members import levels
-from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
-from sadik.members.view import View, order_by
+from sadik.members.view import View
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike
-from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
+from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.data.store import Store
+from sadik.node.keyspace import pauses
+from sadik.node.keyspace.pauses import WritePauses, being_converted
+from sadik.node.keyspace.property_changes import PropertyChanges
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.service import SyncService
 
 
-class BucketChanges:
+class BucketChanges(PropertyChanges):
     """Checks and carries out flushes, changes of properties, and removals of buckets."""
 
     def __init__(
@@ -46,14 +43,10 @@ class BucketChanges:
         paused: WritePauses,
         conversions: Conversions,
     ) -> None:
-        self._members = members
-        self._store = store
-        self._buckets = store.buckets
-        self._sync = sync
+        super().__init__(members, store, sync, paused, whole.count)
         self._whole = whole
         self._flusher = flusher
         self._exact = exact
-        self._pauses = paused
         self._conversions = conversions
 
     async def flush(self, buckets: Sequence[bytes]) -> None:
@@ -89,71 +82,38 @@ class BucketChanges:
             await self._flusher.flush(bucket)
 
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
-        """Replace a bucket's properties on this node's disk. Gossip spreads them.
+        """Replace a bucket's properties, like the base class.
 
-        If N changes, the bucket's data begins to move. If the keys get other digests or another protocol, the
-        bucket is converted before this returns (``features/conversions``).
+        If the keys get other digests or another protocol, the bucket is converted before this returns
+        (``features/conversions``).
 
         Raises:
-            InvalidRequest: A property is out of range, this node lacks the resolver, or N changes while data
-                moves.
-            QuorumMissed, Unavailable: Too few nodes agree to another N, a conversion has failed, or a new
-                home lacks some writes.
+            InvalidRequest: This node lacks the resolver.
+            Unavailable: A conversion has failed.
         """
-        known, layout = self._buckets.get(bucket), self._members.view.layout
+        known = self._buckets.get(bucket)
         if known.is_converted:
             raise being_converted(bucket)
         properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
-        check_properties(properties)
-        self._check_sites(bucket, properties.n)
-        moves_home = (properties.home or None) != (known.properties.home or None)
-        if moves_home and properties.home:
-            self._check_sites(bucket, by_site({properties.home: 1}))
-            self._members.check_level(levels.HOMES, "buckets with a home")
         if properties.resolver and properties.resolver != known.properties.resolver:
+            check_properties(properties)
             load_resolver(properties.resolver)
-        converts = _needs_conversion(known.properties, properties)
-        if converts:
-            self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
-        changing = {one.bucket: one.after for one in layout.resized}
-        if changing.get(bucket, properties.n) != properties.n:
-            raise InvalidRequest(f"n of this bucket is becoming {changing[bucket]}: wait until that is done")
-        before, after = (order_by(layout, one) for one in (known.properties.n, properties.n))
-        is_same = bucket in changing or (before[0] is after[0] and before[1] == after[1])
-        # A bucket that is unknown here may have been made at another node just now.
-        if not is_same and (known.stored or await self._whole.count(bucket)):
-            await self._members.commits.resize(bucket, known.properties.n, properties.n)
-            if converts:
-                await self._conversions.wait_for_move()
-        if converts:
-            await self._conversions.run(bucket, properties)
+        if not _needs_conversion(known.properties, properties):
+            await super().set_properties(bucket, properties)
             return
-        async with self._catching_up(known, properties):
-            known = self._buckets.get(bucket)
-            if known.is_converted:
-                raise being_converted(bucket)
-            if _needs_conversion(known.properties, properties):
-                raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
-            stamp = self._store.stamp_above(0)
-            await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
+        self._check(known, properties)
+        self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
+        if await self._resize(known, properties.n):
+            await self._conversions.wait_for_move()
+        await self._conversions.run(bucket, properties)
 
-    @asynccontextmanager
-    async def _catching_up(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
-        """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some."""
-        before, home, members = bucket.properties, after.home or None, self._members
-        switches = any(
-            (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
-        )
-        async with AsyncExitStack() as stack:
-            if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
-                zones = members.view.layout.zones
-                serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
-                await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), serving))
-            elif switches and len(members.view.site_names) > 1:
-                # A site that is being cut off must be able to switch, to keep serving.
-                with suppress(Unavailable):
-                    await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), ()))
-            yield
+    async def _store_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+        known = self._buckets.get(bucket)
+        if known.is_converted:
+            raise being_converted(bucket)
+        if _needs_conversion(known.properties, properties):
+            raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
+        await super()._store_properties(bucket, properties)
 
     async def remove(self, bucket: bytes) -> bool:
         """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""
@@ -189,22 +149,6 @@ class BucketChanges:
         self._conversions.check(bucket, removes=removes)
         if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
-
-    def _check_sites(self, bucket: bytes, copies: Copies) -> None:
-        """Raise ``InvalidRequest`` for copies in a site without nodes, or only in sites that come or go."""
-        if isinstance(copies, int):
-            return
-        layout = self._members.view.layout
-        there = set(layout.zones.values())
-        for site in sites_of(copies):
-            if site not in there:
-                names = ", ".join(sorted(there - {""})) or "none: start nodes with --zone"
-                raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
-        if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
-            raise InvalidRequest(
-                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
-                "because all of these nodes are joining or leaving"
-            )
 
 
 def _needs_conversion(before: BucketProperties, after: BucketProperties) -> bool:

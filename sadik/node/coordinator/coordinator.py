@@ -49,7 +49,7 @@ class Coordinator:
         timeout_ms: int | None = None,
     ) -> Siblings:
         """Read a key from R replicas. Raises ``Unavailable`` if fewer respond in time."""
-        _require_bytes(bucket=bucket, key=key)
+        require_bytes(bucket=bucket, key=key)
         options = self._options(bucket, "r", r, timeout_ms)
         siblings, context = decode_siblings(await self._add(columns.CONTEXT_GET, bucket, key, b"", options))
         return Siblings([sibling.payload for sibling in siblings], context)
@@ -62,20 +62,25 @@ class Coordinator:
         *,
         bucket: bytes = DEFAULT_BUCKET,
         w: Quorum | None = None,
+        ttl_ms: int | None = None,
         timeout_ms: int | None = None,
     ) -> bytes | None:
         """Store a value on W replicas, in place of the values that were read with ``context``.
 
+        Args:
+            ttl_ms: The value expires after this time. By default the bucket's ``ttl_ms`` applies.
         Returns:
             The context for a further write, or None if siblings remain.
         Raises:
             InvalidRequest: An argument is invalid, or a limit is reached. Nothing was written.
             Unavailable, StorageError: The write may still take effect if the error has ``maybe_applied``.
         """
-        _require_bytes(bucket=bucket, key=key, value=value, context=b"" if context is None else context)
+        require_bytes(bucket=bucket, key=key, value=value, context=b"" if context is None else context)
         check_payload(value, self._limits.value_bytes_max)
         payload, options = encode_put(context or b"", value), self._options(bucket, "w", w, timeout_ms)
-        return await self._add(columns.CONTEXT_PUT, bucket, key, payload, options) or None
+        if ttl_ms is not None:
+            ttl_ms = parse_options([("ttl_ms", str(ttl_ms))]).ttl_ms
+        return await self._add(columns.CONTEXT_PUT, bucket, key, payload, options, ttl_ms) or None
 
     async def delete(
         self,
@@ -87,7 +92,7 @@ class Coordinator:
         timeout_ms: int | None = None,
     ) -> bytes | None:
         """Like ``put``, but write a tombstone. Values that ``context`` has not seen survive."""
-        _require_bytes(bucket=bucket, key=key, context=context)
+        require_bytes(bucket=bucket, key=key, context=context)
         payload, options = encode_put(context, None), self._options(bucket, "w", w, timeout_ms)
         return await self._add(columns.CONTEXT_PUT, bucket, key, payload, options) or None
 
@@ -102,7 +107,7 @@ class Coordinator:
         return options
 
 
-def _require_bytes(**arguments: object) -> None:
+def require_bytes(**arguments: object) -> None:
     for name, value in arguments.items():
         if not isinstance(value, bytes):
             raise InvalidRequest(f"{name} must be bytes, not {type(value).__name__}")

@@ -65,7 +65,19 @@ class OlderNodes:
             return False
         context, value, _ = contexts.decode_put(batch.payload(index))
         w, left_ms = options.w if options else None, max((deadline_ns - batches.now_ns()) // 1_000_000, 1)
-        write = Write(bucket.name, key, value, context, b"", w, None, left_ms, None, batches.layout_mark)
+        ttl_ms = memoryview(batch.ttl_ms).cast("q")[index]
+        write = Write(
+            bucket.name,
+            key,
+            value,
+            context,
+            b"",
+            w,
+            None,
+            left_ms,
+            ttl_ms if ttl_ms > 0 else None,
+            batches.layout_mark,
+        )
 
         def on_reply(reply: bytes | Exception) -> None:
             done(reply if isinstance(reply, Exception) else decoded(reply, Written).context or b"")
@@ -76,7 +88,9 @@ class OlderNodes:
             done(error)
         return True
 
-    def serve(self, add: Callable[[int, bytes, bytes, bytes, RequestOptions], Awaitable[bytes]]) -> None:
+    def serve(
+        self, add: Callable[[int, bytes, bytes, bytes, RequestOptions, int | None], Awaitable[bytes]]
+    ) -> None:
         """Answer WRITE messages. ``add`` is ``RequestBatcher.add``."""
 
         async def on_write(sender: NodeId, payload: bytes) -> bytes:
@@ -87,8 +101,7 @@ class OlderNodes:
             self._batches.check_layout(sender, write.layout)
             options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)
             put = encode_put(write.context or b"", write.payload)
-            return encode(
-                Written(await add(columns.CONTEXT_PUT, write.bucket, write.key, put, options) or None)
-            )
+            context = await add(columns.CONTEXT_PUT, write.bucket, write.key, put, options, write.ttl_ms)
+            return encode(Written(context or None))
 
         self._peers.serve(Kind.WRITE, on_write)

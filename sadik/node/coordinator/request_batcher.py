@@ -54,7 +54,13 @@ class RequestBatcher:
         self._open: dict[tuple[bytes, RequestOptions | None], _Group] = {}
 
     def add(
-        self, kind: int, bucket: bytes, key: bytes, payload: bytes, options: RequestOptions | None
+        self,
+        kind: int,
+        bucket: bytes,
+        key: bytes,
+        payload: bytes,
+        options: RequestOptions | None,
+        ttl_ms: int | None = None,
     ) -> asyncio.Future[bytes]:
         """Add an operation to this turn's batch, and return the future of its answer."""
         name = digest.address_name(self._store.bucket(bucket).name, key)
@@ -62,7 +68,7 @@ class RequestBatcher:
         if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
             group = self._open[bucket, options] = _Group(bucket, options)
             self._loop.call_soon(self._submit, group)
-        group.batch.append(kind, name, payload)
+        group.batch.append(kind, name, payload, ttl_ms or -1)
         future: asyncio.Future[bytes] = self._loop.create_future()
         group.futures.append(future)
         self.pending.add(future)

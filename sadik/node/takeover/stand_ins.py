@@ -2,7 +2,7 @@
 
 Quorums of different sites do not intersect. So a node that writes while its routes skip a site *marks* the
 skipped primaries as stale, stores its marks, and reports them in its view. Only a hand-over in which this
-node takes part removes them (``features/keyspace/failback.py``); no timer or link does.
+node takes part removes them (``node/keyspace/failback.py``); no timer or link does.
 """
 
 from __future__ import annotations

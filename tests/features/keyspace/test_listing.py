@@ -9,10 +9,10 @@ import pytest
 
 from sadik.comms.messages import Kind, decoded, encode
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
-from sadik.features.keyspace import listing
-from sadik.features.keyspace.messages import BucketPage, ScanReply, ScanRequest
 from sadik.ids import NodeId
 from sadik.kernels import versions
+from sadik.node.keyspace import listing
+from sadik.node.keyspace.messages import BucketPage, ScanReply, ScanRequest
 from tests.api.resp_harness import decode
 from tests.api.resp_node import OK
 from tests.features.keyspace.stories import write_keys

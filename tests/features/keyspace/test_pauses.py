@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.features.keyspace.messages import PauseRequest
-from sadik.features.keyspace.pauses import outlast_switch
 from sadik.node.buckets.facts import Conversion, ConversionPhase
 from sadik.node.buckets.properties import BucketProperties
+from sadik.node.keyspace.messages import PauseRequest
+from sadik.node.keyspace.pauses import outlast_switch
 from tests.network import in_virtual_time, pass_ms
 from tests.node.cluster import BUCKET, cluster
 from tests.node.coordinator.scripted_peers import item_of, version

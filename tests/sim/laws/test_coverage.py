@@ -8,9 +8,9 @@ from typing import get_args
 import msgspec
 import pytest
 
-from sadik.api.properties import decode_properties
 from sadik.api.resp.commands.table import COMMANDS
 from sadik.node.buckets.properties import BucketProperties, Policy, check_properties, policy_of
+from sadik.node.buckets.property_documents import decode_properties
 from sadik.sim.laws.buckets import draw_buckets
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.plan import PLACEMENTS, BucketPlan, Episode, TrialPlan

@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from sadik.api.audit import audited
-from sadik.api.properties import decode_properties, properties_document
 from sadik.api.resp.commands.server_side import server_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
@@ -15,6 +14,7 @@ from sadik.commands.containers import container
 from sadik.commands.values import Reply
 from sadik.errors import LimitReached
 from sadik.features.access.rights import Right
+from sadik.node.buckets.property_documents import decode_properties, properties_document
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16
 

@@ -24,9 +24,9 @@ from sadik.commands.lookups import uncounted
 from sadik.commands.session import CommandError, Session
 from sadik.commands.values import OK, Encoded, Reply, unwrapped
 from sadik.features.access.rights import Right
-from sadik.features.keyspace.listing import Partitions
 from sadik.kernels import resp
 from sadik.node.buckets.key_placement import DATABASES
+from sadik.node.keyspace.listing import Partitions
 
 KEYS_PAGE: Final = 2000
 _PART_BYTES: Final = 64 * 1024

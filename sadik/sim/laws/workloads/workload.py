@@ -10,8 +10,8 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from sadik.api.properties import decode_properties
 from sadik.node.buckets.properties import keeps_some_keys
+from sadik.node.buckets.property_documents import decode_properties
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.ledger import Ledger

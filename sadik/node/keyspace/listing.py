@@ -4,8 +4,6 @@ One live replica lists each partition, and this node does so if it is a replica.
 1, 2, 4, ... partitions of other nodes, which are asked at once. So a full bucket costs little more than its
 page, and an empty bucket takes a few rounds. If a replica says that it may lack keys, all live replicas list
 the page.
-
-The owner lists a partition of an exact bucket, and a majority confirms the list.
 """
 
 from __future__ import annotations
@@ -23,13 +21,7 @@ from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
-from sadik.env.awaiting import result_of
 from sadik.errors import InvalidRequest, ProtocolError, Unavailable
-from sadik.features.consistent.places import PartitionRoute
-from sadik.features.consistent.service import ExactService
-from sadik.features.consistent.term import Term, outcome_of
-from sadik.features.keyspace.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
-from sadik.features.keyspace.pauses import outlast_switch
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.members.view import NOBODY, View
@@ -38,6 +30,8 @@ from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
 from sadik.node.data.store import Store
 from sadik.node.data.trees import digest_range
+from sadik.node.keyspace.messages import BucketPage, ListingGaps, ScanReply, ScanRequest
+from sadik.node.keyspace.pauses import outlast_switch
 from sadik.node.quorums import selection
 from sadik.node.ranges import partition_ranges
 from sadik.node.repair.exchange_messages import pack, unpack
@@ -72,7 +66,7 @@ Shares = dict[int, list[int]]
 """By the number of a node, the partitions that it lists."""
 
 
-class _NodeList(NamedTuple):
+class NodeList(NamedTuple):
     """The keys of one node, and the last digest that it has read; ``b""`` at the end."""
 
     found: Found
@@ -105,13 +99,11 @@ class BucketLister:
         self,
         batches: Batches,
         store: Store,
-        exact: ExactService,
         peers: Peers,
         is_complete: Callable[[], bool],
         timeout_ms: int,
     ) -> None:
         self.is_complete = is_complete
-        self._exact = exact.buckets
         self._batches = batches
         self._store = store
         self._buckets = store.buckets
@@ -170,7 +162,7 @@ class BucketLister:
                 # An exact partition may be in an election, as after each conversion.
                 # And other replicas list the partitions of a node that has just failed.
                 deadline_ns = deadline_ns or self._batches.deadline_ns()
-                may_succeed = bucket in self._exact or view is not self._batches.view
+                may_succeed = self._buckets.is_exact(bucket) or view is not self._batches.view
                 if not may_succeed or self._batches.now_ns() >= deadline_ns:
                     raise
                 await asyncio.sleep(_RETRY_S)
@@ -203,7 +195,7 @@ class BucketLister:
                     break
                 raise Unavailable(f"no replica of partition {cursor >> shift} can be reached")
             read = partial(self._round, view, bucket, cursor, count - len(keys))
-            listed = None if asks_all and bucket not in self._exact else await read(shares)
+            listed = None if asks_all and not self._buckets.is_exact(bucket) else await read(shares)
             if listed is None or any(listed.gaps.values()):
                 listed = await read(shares := self._all_replicas(view, bucket, shares))
                 if asks_all:
@@ -224,17 +216,7 @@ class BucketLister:
         Other nodes get up to ``width`` partitions, and this node gets its own between them. The result is
         empty if no node can list the first partition.
         """
-        targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
-        numbers = selection.listers(targets, self._batches.routes.lagging(self._buckets.get(bucket)))[wanted]
-        if bucket in self._exact:
-            # An owner has all acknowledged writes.
-            known: dict[PartitionRoute, int] = {None: NOBODY} | {
-                node: number for number, node in enumerate(view.nodes)
-            }
-            places = self._exact[bucket].places()
-            numbers = np.array([known.get(place, view.me % (NOBODY + 1)) for place in places], np.uint16)[
-                wanted
-            ]
+        numbers = self._listers(view, bucket)[wanted]
         ends = [len(numbers), *np.flatnonzero(numbers != view.me)[width : width + 1].tolist()]
         ends += np.flatnonzero(numbers == NOBODY)[:1].tolist()
         numbers = numbers[: min(ends)]
@@ -242,6 +224,13 @@ class BucketLister:
             number: wanted[np.flatnonzero(numbers == number)].tolist()
             for number in np.unique(numbers).tolist()
         }
+
+    def _listers(self, view: View, bucket: bytes) -> selection.Numbers:
+        """Return the node that lists each partition, or NOBODY."""
+        found = self._buckets.get(bucket)
+        return selection.listers(
+            view.targets(found.properties.n, bucket), self._batches.routes.lagging(found)
+        )
 
     def _all_replicas(self, view: View, bucket: bytes, shares: Shares) -> Shares:
         """Assign the partitions of some shares to all of their live primaries."""
@@ -286,7 +275,7 @@ class BucketLister:
         chosen = {key: found[key] for key in ordered if position_of(key) < following}
         return _Round(chosen, following, following == end, gaps)
 
-    async def _ask(self, node: NodeId, request: ScanRequest) -> _NodeList:
+    async def _ask(self, node: NodeId, request: ScanRequest) -> NodeList:
         reply = await self._endpoint.call(node, request)
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
@@ -296,13 +285,10 @@ class BucketLister:
             # Earlier versions have finer positions, and may stop within one of this version's.
             remainder = msgspec.structs.replace(request, after=reply.last, stop=end, count=COUNT_MAX)
             rest = await self._ask(node, remainder)
-            return _NodeList(found | rest.found, end, max(reply.gaps, rest.gaps))
-        return _NodeList(found, reply.last, reply.gaps)
+            return NodeList(found | rest.found, end, max(reply.gaps, rest.gaps))
+        return NodeList(found, reply.last, reply.gaps)
 
-    async def _list_local(self, request: ScanRequest) -> _NodeList:
-        return await (self._list_exact if request.bucket in self._exact else self._list_stored)(request)
-
-    async def _list_stored(self, request: ScanRequest) -> _NodeList:
+    async def _list_local(self, request: ScanRequest) -> NodeList:
         bucket = self._buckets.get(request.bucket)
         scan = self._store.engine.scan
         found: Found = {}
@@ -341,8 +327,8 @@ class BucketLister:
             if is_full:
                 # If no key follows, this page is the last one. The client gets no empty page.
                 has_more = scan(last, request.stop, 1, _STEP_BYTES, bucket.space)
-                return _NodeList(found, last if has_more else b"", gaps)
-        return _NodeList(found, b"", gaps)
+                return NodeList(found, last if has_more else b"", gaps)
+        return NodeList(found, b"", gaps)
 
     def _gap_at(self, digest: bytes) -> ListingGaps:
         """Report an unreadable record for repair. The owner of an exact partition gives that partition up."""
@@ -352,39 +338,6 @@ class BucketLister:
         if trees is not None:
             trees.note_unreadable(digest)
         return ListingGaps.DAMAGED if engine.is_rotten(digest) else ListingGaps.LOST
-
-    async def _list_exact(self, request: ScanRequest) -> _NodeList:
-        """The confirmed keys of exact partitions. A follower passes the request on to its owner."""
-        exact = self._exact[request.bucket]
-        hard_state, places = exact.hard_state, exact.places(is_passed=True)
-        first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
-        shares: dict[NodeId | None, list[int]] = {}
-        terms: dict[Term, None] = {}
-        for one in unpack(request.partitions, 2) or range(first, hard_state.partition_of(request.stop) + 1):
-            if one >= len(places):
-                raise ProtocolError(f"partitions must be below {len(places)}")
-            if (place := places[one]) is None:
-                raise Unavailable(f"partition {one} of the exact bucket has no owner now; nothing was read")
-            if isinstance(place, Term):
-                terms[place] = None
-            shares.setdefault(None if isinstance(place, Term) else place, []).append(one)
-        found: Found = {}
-        ends: list[bytes] = []
-        for node, partitions in shares.items():
-            part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
-            keys, end, gaps = await (self._list_stored(part) if node is None else self._ask(node, part))
-            # A salvaged partition has no better copy.
-            if gaps and not (gaps == ListingGaps.DAMAGED and all(one.is_salvaged for one in terms)):
-                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
-            found |= keys
-            ends += [end] if end else []
-        deadline_ns = self._batches.deadline_ns()
-        try:
-            await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
-        except Unavailable as error:
-            raise outcome_of(error, wrote=False) from None
-        last = min(ends, default=request.stop)
-        return _NodeList({one: found[one] for one in sorted(found) if one <= last}, last if ends else b"")
 
     def _existing_keys(self, bucket: Bucket, page: Sequence[Entry]) -> Found:
         """The keys of a page that exist. A collection exists if it has a live element."""

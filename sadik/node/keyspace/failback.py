@@ -12,11 +12,11 @@ from typing import Final
 
 from sadik.env.backoff import Backoff
 from sadik.errors import SadikError
-from sadik.features.keyspace.messages import PauseRequest
-from sadik.features.keyspace.pauses import WritePauses
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
+from sadik.node.keyspace.messages import PauseRequest
+from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.takeover.service import Takeover
 
 log = logging.getLogger("sadik.members")

@@ -7,8 +7,8 @@ import codecs
 import msgspec
 import pytest
 
-from sadik.api.properties import decode_document, decode_properties
 from sadik.errors import InvalidRequest
+from sadik.node.buckets.property_documents import decode_document, decode_properties
 from sadik.node.buckets.registry import BucketProperties
 
 

@@ -18,13 +18,13 @@ from sadik.comms.messages import Kind
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import SadikError, Unavailable
-from sadik.features.keyspace.messages import PauseReply, PauseRequest
 from sadik.ids import NodeId
 from sadik.node.barrier import Barrier
 from sadik.node.buckets.facts import ConversionPhase
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.store import Store
 from sadik.node.hooks import Feature
+from sadik.node.keyspace.messages import PauseReply, PauseRequest
 from sadik.node.repair.exchange_rounds import Exchanges
 from sadik.node.repair.hints import HintStore
 from sadik.node.room import UsageMeter
@@ -45,8 +45,9 @@ _REPAIR_MS: Final = 600_000
 class WritePauses(Feature):
     """Asks other nodes to pause the writes to a bucket, and answers their requests.
 
-    Args:
+    Attributes:
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
+    Args:
         running: Gives this node and all that any path of links leads to.
         give_back: ``Takeover.give_back``.
     """
@@ -61,11 +62,11 @@ class WritePauses(Feature):
         exchange: Exchanges,
         meter: UsageMeter,
         timeout_ms: int,
-        before_reply: Callable[[bytes], Awaitable[None]],
         running: Callable[[], set[NodeId]],
         give_back: Callable[[bytes, Collection[NodeId]], Awaitable[None]],
     ) -> None:
-        self._before_reply, self._running, self._give_back = before_reply, running, give_back
+        self.before_reply: Callable[[bytes], Awaitable[None]] = lambda name: asyncio.sleep(0)
+        self._running, self._give_back = running, give_back
         self._barrier = barrier
         self._store, self._buckets = store, store.buckets
         self._sync = sync
@@ -230,7 +231,7 @@ class WritePauses(Feature):
             ):
                 # A node that gets its link later learns of the pause before it can reach a quorum.
                 raise Unavailable(f"it has a link to node {min(back)}, which must take part")
-            await self._before_reply(name)
+            await self.before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("its requests under way do not end")
             if conversion.is_switching or not conversion.generation:

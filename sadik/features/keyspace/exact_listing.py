@@ -1,0 +1,85 @@
+"""Lists strongly consistent buckets: a partition's leader lists it, and a majority confirms the list."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+import numpy as np
+
+from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
+from sadik.errors import ProtocolError, Unavailable
+from sadik.features.consistent.places import PartitionRoute
+from sadik.features.consistent.service import ExactService
+from sadik.features.consistent.term import Term, outcome_of
+from sadik.ids import NodeId
+from sadik.members.view import NOBODY, View
+from sadik.node.coordinator.batches import Batches
+from sadik.node.data.store import Store
+from sadik.node.keyspace.listing import BucketLister, Found, NodeList
+from sadik.node.keyspace.messages import ListingGaps, ScanRequest
+from sadik.node.quorums.selection import Numbers
+from sadik.node.repair.exchange_messages import pack, unpack
+
+
+class ExactLister(BucketLister):
+    """Lists buckets of both consistency modes."""
+
+    def __init__(
+        self,
+        batches: Batches,
+        store: Store,
+        exact: ExactService,
+        peers: Peers,
+        is_complete: Callable[[], bool],
+        timeout_ms: int,
+    ) -> None:
+        super().__init__(batches, store, peers, is_complete, timeout_ms)
+        self._exact = exact.buckets
+
+    def _listers(self, view: View, bucket: bytes) -> Numbers:
+        if bucket not in self._exact:
+            return super()._listers(view, bucket)
+        # A leader has all acknowledged writes.
+        known: dict[PartitionRoute, int] = {None: NOBODY} | {
+            node: number for number, node in enumerate(view.nodes)
+        }
+        places = self._exact[bucket].places()
+        return np.array([known.get(place, view.me % (NOBODY + 1)) for place in places], np.uint16)
+
+    async def _list_local(self, request: ScanRequest) -> NodeList:
+        """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
+        if (exact := self._exact.get(request.bucket)) is None:
+            return await super()._list_local(request)
+        hard_state, places = exact.hard_state, exact.places(is_passed=True)
+        first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
+        shares: dict[NodeId | None, list[int]] = {}
+        terms: dict[Term, None] = {}
+        for one in unpack(request.partitions, 2) or range(first, hard_state.partition_of(request.stop) + 1):
+            if one >= len(places):
+                raise ProtocolError(f"partitions must be below {len(places)}")
+            if (place := places[one]) is None:
+                raise Unavailable(f"partition {one} of the exact bucket has no owner now; nothing was read")
+            if isinstance(place, Term):
+                terms[place] = None
+            shares.setdefault(None if isinstance(place, Term) else place, []).append(one)
+        found: Found = {}
+        ends: list[bytes] = []
+        for node, partitions in shares.items():
+            part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
+            keys, end, gaps = await (super()._list_local(part) if node is None else self._ask(node, part))
+            # A salvaged partition has no better copy.
+            if gaps and not (gaps == ListingGaps.DAMAGED and all(one.is_salvaged for one in terms)):
+                raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
+            found |= keys
+            ends += [end] if end else []
+        deadline_ns = self._batches.deadline_ns()
+        try:
+            await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
+        except Unavailable as error:
+            raise outcome_of(error, wrote=False) from None
+        last = min(ends, default=request.stop)
+        return NodeList({one: found[one] for one in sorted(found) if one <= last}, last if ends else b"")

@@ -1,0 +1,1 @@
+"""Operations on whole buckets: listing their keys, pausing their writes, and changing their properties."""

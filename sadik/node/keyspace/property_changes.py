@@ -1,0 +1,110 @@
+"""Changes the replicas, quorums and home of a bucket, without losing sight of an acknowledged write."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+
+from sadik.errors import InvalidRequest, Unavailable
+from sadik.members import levels
+from sadik.members.copies import Copies, by_site, sites_of
+from sadik.members.membership import Membership
+from sadik.members.view import order_by
+from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
+from sadik.node.data.store import Store
+from sadik.node.keyspace.messages import PauseRequest
+from sadik.node.keyspace.pauses import WritePauses
+from sadik.storage.service import SyncService
+
+
+class PropertyChanges:
+    """Checks and stores new properties of buckets.
+
+    Args:
+        has_keys: Gives a true value if any node has a key of a bucket.
+    """
+
+    def __init__(
+        self,
+        members: Membership,
+        store: Store,
+        sync: SyncService,
+        pauses: WritePauses,
+        has_keys: Callable[[bytes], Awaitable[object]],
+    ) -> None:
+        self._members, self._store, self._buckets = members, store, store.buckets
+        self._sync, self._pauses, self._has_keys = sync, pauses, has_keys
+
+    async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+        """Replace a bucket's properties on this node's disk. Gossip spreads them.
+
+        If N changes, the bucket's data begins to move.
+
+        Raises:
+            InvalidRequest: A property is out of range, or N changes during a rebalancing.
+            QuorumMissed, Unavailable: Too few nodes agree to another N, or a new home lacks some writes.
+        """
+        known = self._buckets.get(bucket)
+        self._check(known, properties)
+        await self._resize(known, properties.n)
+        async with self._catching_up(known, properties):
+            await self._store_properties(bucket, properties)
+
+    def _check(self, bucket: Bucket, properties: BucketProperties) -> None:
+        check_properties(properties)
+        self._check_sites(bucket.name, properties.n)
+        if properties.home and properties.home != bucket.properties.home:
+            self._check_sites(bucket.name, by_site({properties.home: 1}))
+            self._members.check_level(levels.HOMES, "buckets with a home")
+
+    def _check_sites(self, bucket: bytes, copies: Copies) -> None:
+        """Raise ``InvalidRequest`` for copies in a site without nodes, or only in sites that come or go."""
+        if isinstance(copies, int):
+            return
+        layout = self._members.view.layout
+        there = set(layout.zones.values())
+        for site in sites_of(copies):
+            if site not in there:
+                names = ", ".join(sorted(there - {""})) or "none: start nodes with --zone"
+                raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
+        if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
+            raise InvalidRequest(
+                f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
+                "because all of these nodes are joining or leaving"
+            )
+
+    async def _resize(self, bucket: Bucket, n: Copies) -> bool:
+        """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move."""
+        layout, name = self._members.view.layout, bucket.name
+        changing = {one.bucket: one.after for one in layout.resized}
+        if changing.get(name, n) != n:
+            raise InvalidRequest(f"n of this bucket is becoming {changing[name]}: wait until that is done")
+        before, after = (order_by(layout, one) for one in (bucket.properties.n, n))
+        is_same = name in changing or (before[0] is after[0] and before[1] == after[1])
+        # A bucket that is unknown here may have been made at another node just now.
+        if is_same or not (bucket.stored or await self._has_keys(name)):
+            return False
+        await self._members.commits.resize(name, bucket.properties.n, n)
+        return True
+
+    @asynccontextmanager
+    async def _catching_up(self, bucket: Bucket, after: BucketProperties) -> AsyncIterator[None]:
+        """Pause a bucket until all sites have its writes, if a new local quorum or home could miss some."""
+        before, home, members = bucket.properties, after.home or None, self._members
+        switches = any(
+            (old == "local") != (new == "local") for old, new in ((before.r, after.r), (before.w, after.w))
+        )
+        async with AsyncExitStack() as stack:
+            if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
+                zones = members.view.layout.zones
+                serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
+                await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), serving))
+            elif switches and len(members.view.site_names) > 1:
+                # A site that is being cut off must be able to switch, to keep serving.
+                with suppress(Unavailable):
+                    await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), ()))
+            yield
+
+    async def _store_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+        stamp = self._store.stamp_above(0)
+        await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
