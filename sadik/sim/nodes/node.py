@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import random
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -32,12 +31,12 @@ from sadik.sim.nodes.witness import (
 )
 from sadik.sim.policy import Policy, node_policies
 from sadik.sim.records.trace import EventLog
-from sadik.sim.runtime.disk import Keep
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.guest_engine import open_simulated
 from sadik.sim.runtime.loop import Abandoned, Process, VirtualLoop
+from sadik.sim.runtime.machine import Machine
 from sadik.sim.runtime.network import Network
-from sadik.sim.runtime.outside import NodeClock, SeededEntropy, SimWorker, true_ms
+from sadik.sim.runtime.outside import SeededEntropy, SimWorker
 
 PEER_PORT: Final = 7381
 RESP_PORT: Final = 7379
@@ -51,8 +50,8 @@ def host_of(number: int) -> str:
     return f"127.0.{1 + number // 250}.{1 + number % 250}"
 
 
-class SimNode:
-    """A simulated machine: a disk, a clock, and the node process that runs on them.
+class SimNode(Machine):
+    """A simulated machine that runs ``sadik-node``.
 
     Args:
         witness: Sees all that the node stores. With None, the effort of turns is not counted either.
@@ -60,13 +59,10 @@ class SimNode:
     Attributes:
         config: The configuration of the next run.
         policies, policy: Each run gets its own copy of these.
-        process: The process of the current or last run.
         serving: The assembled node; None while it is not up.
         failure: Why the last run has ended by itself, or ``""``.
         accepts: Runs begin with this option, ``accept_loss`` or ``accept_old_copy``, until one has served.
-        runs: The number of starts.
         on_start: Called when a run has opened its disk and serves.
-        on_end: Called before a run ends, with whether the disk keeps all of its data.
         on_long_turn: Called with the description of a turn that touches too much.
         sync_s: Gives the time of the next sync, from the next start on.
         watch_engine: Called with each data engine that is opened.
@@ -87,44 +83,26 @@ class SimNode:
         sync_s: Callable[[], float],
         with_http: bool = False,
     ) -> None:
-        self.name = name
-        self.host = host
+        super().__init__(name, host, loop, network, trace, disk)
         self.config = config
         self.policies = Policies()
         self.policy: Policy | None = None
-        self.disk = disk
-        self.clock = NodeClock(loop)
-        self.process = Process(f"{name}.0", host)
-        self.process.alive = False
         self.serving: Serving | None = None
         self.failure = ""
         self.accepts = ""
-        self.runs = 0
-        self.is_paused = False
         self.actors: list[int] = []
         self.on_start: Callable[[SimNode], None] = lambda node: None
-        self.on_end: Callable[[SimNode, bool], None] = lambda node, whole: None
         self.on_long_turn: Callable[[str], None] = lambda text: None
         self.watch_engine: Callable[[SimNode, Any], None] = lambda node, engine: None
-        self._loop = loop
-        self._network = network
-        self._trace = trace
         self._witness = witness
         self._seed = seed
         self.sync_s = sync_s
         self._with_http = with_http
         self._main: asyncio.Task[None] | None = None
         self._stopping: asyncio.Event | None = None
-        network.names[host] = name
-        self.adopt_disk(disk)
 
     def __repr__(self) -> str:
         return f"<node {self.name}, run {self.runs}>"
-
-    @property
-    def alive(self) -> bool:
-        """Whether the node's process exists, paused or not."""
-        return self.process.alive
 
     @property
     def up(self) -> bool:
@@ -143,30 +121,12 @@ class SimNode:
 
     # Start and stop.
 
-    def adopt_disk(self, disk: SimFiles) -> None:
-        """Use this disk from the next start on."""
-        self.disk = disk
-        disk.script.on_operation = partial(self._trace.touched, self.name)
-        disk.script.on_crash = self._on_disk_crash
-
-    def wipe(self) -> None:
-        """Use an empty disk from the next start on."""
-        self.adopt_disk(SimFiles())
-
     def start(self) -> None:
         """Start a run; ``up`` tells when it serves."""
-        assert not self.process.alive, f"{self.name} runs already"
-        self.runs += 1
+        self._begin_run()
         self.failure = ""
         self.serving = None
-        self.is_paused = False
-        self.process = Process(f"{self.name}.{self.runs}", self.host)
         self.effort = TurnCounter(self._loop, self.process, self.on_long_turn)
-        # Release the files and locks of the previous process.
-        self.disk.kill()
-        self._trace.note("start", self.name, self.runs)
-        if self.host in self._network.unplugged:
-            self._network.power_on(self.host)
         self._main = self._loop.spawn(self.process, self._run(self.process), "node")
 
     async def _run(self, process: Process) -> None:
@@ -287,51 +247,6 @@ class SimNode:
             self._trace.note("stop", self.name)
             self._stopping.set()
 
-    # Faults.
-
-    def kill(self) -> None:
-        """Kill the process, as SIGKILL does. Written bytes stay, and connections are reset."""
-        self._trace.note("kill", self.name)
-        self._end_run(silent=False, whole=True)
-
-    def power_cut(self, rng: random.Random, keep: Keep | None = None) -> None:
-        """Cut the power. Unsynced data may be lost, and peers get no reset.
-
-        Args:
-            keep: As for ``SimFiles.power_cut``.
-        """
-        self._trace.note("power cut", self.name)
-        self._end_run(silent=True)
-        self.disk.power_cut(rng, keep)
-
-    def pause(self) -> None:
-        """Pause the process, as SIGSTOP does."""
-        self._trace.note("pause", self.name)
-        self.is_paused = True
-        self._loop.pause(self.process)
-
-    def resume(self) -> None:
-        """Resume the process, as SIGCONT does."""
-        self._trace.note("resume", self.name)
-        self.is_paused = False
-        self._loop.resume(self.process)
-
     def _end_run(self, *, silent: bool, whole: bool = False) -> None:
-        if not self.process.alive:
-            return
-        self.on_end(self, whole)
-        self._loop.kill(self.process)
+        super()._end_run(silent=silent, whole=whole)
         self.serving = None
-        if silent:
-            self._network.power_off(self.process)
-        else:
-            self._network.died(self.process)
-
-    def _on_disk_crash(self) -> None:
-        """End the process, which has crashed in a disk operation."""
-        self._trace.note("crash", self.name)
-        self._end_run(silent=False)
-
-    def now_ms(self) -> float:
-        """The Unix time in milliseconds, without this node's clock skew."""
-        return true_ms(self._loop)

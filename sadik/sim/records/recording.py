@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from sadik.errors import ProtocolError
 from sadik.kernels import frames, versions
 from sadik.kernels.buffers import Buffer
 from sadik.sim.history import Fault, FaultKind, History, Record, Recovery, StoredSet, encode_line
@@ -18,6 +19,8 @@ from sadik.sim.nodes.node import SimNode
 from sadik.sim.nodes.witness import BUCKET, address_of, written_sets
 from sadik.sim.records.trace import RESP_LENGTHS, EventLog, short_name
 from sadik.sim.records.words import BACKGROUND_KINDS, Captions, DisplayNames, FrameReader, kind_name, text
+from sadik.sim.runtime.machine import Machine
+from sadik.sim.runtime.network import Network
 from sadik.sim.runtime.outside import true_ms
 from sadik.sim.runtime.stream import ServedStream
 
@@ -31,41 +34,22 @@ def key_in(bucket: bytes, key: bytes) -> bytes:
     return key if bucket == BUCKET else b"%b/%b" % (bucket, key)
 
 
-class Recorder:
-    """Adds ``Message`` and ``Holding`` records to a history. Make it before the nodes start.
+class NetworkRecorder:
+    """Adds ``Message`` and ``Holding`` records to a history. Make it before the nodes start."""
 
-    Args:
-        names: The names for the texts of records; None for those of the cluster's event log.
-    """
-
-    def __init__(self, cluster: SimCluster, history: History, names: DisplayNames | None = None) -> None:
-        self._cluster = cluster
-        self._loop = cluster.loop
+    def __init__(self, network: Network, history: History, names: DisplayNames) -> None:
+        self._loop = network.loop
         self._history = history
-        self._names = names or cluster.trace.names
-        self._captions = Captions(self._names)
+        self._names = names
+        self._captions = Captions(names)
         self._keys_by_connection: dict[int, tuple[str, ...]] = {}
-        cluster.network.recorded = lambda *facts: _RecordedStream(self, *facts)
-        for node in cluster.nodes.values():
-            node.watch_engine = self._watch
+        network.recorded = lambda *facts: _RecordedStream(self, *facts)
 
     def now_ms(self) -> float:
         return true_ms(self._loop)
 
-    def finish(self) -> None:
-        """Add the sites to the history, and the versions that nodes had after each restart."""
-        setup = self._history.setup
-        if self._cluster.shape.zones and not setup.sites:
-            setup.sites = tuple(node.config.zone for node in self._cluster.nodes.values())
-        holdings = self._history.holdings
-        for one in self._history.recoveries:
-            before = {held.key for held in holdings if held.node == one.node and held.at_ms <= one.at_ms}
-            found = dict.fromkeys(sorted(before), b"") | {held.key: held.encoded for held in one.sets}
-            for key, encoded in found.items():
-                self._record_holding(one.node, key, key, encoded, one.at_ms)
-        holdings.sort(key=lambda held: held.at_ms)
-
-    def _watch(self, node: SimNode, engine: Any) -> None:
+    def watch(self, node: Machine, engine: Any) -> None:
+        """Record what a machine writes to its data engine."""
         write = engine.write_batch
 
         def write_batch(count: int, digests: Buffer, *arrays: Buffer) -> int:
@@ -116,10 +100,33 @@ class Recorder:
         return [message]
 
 
+class Recorder(NetworkRecorder):
+    """Records a ``SimCluster``. ``names`` replaces those of its event log in the texts of records."""
+
+    def __init__(self, cluster: SimCluster, history: History, names: DisplayNames | None = None) -> None:
+        super().__init__(cluster.network, history, names or cluster.trace.names)
+        self._cluster = cluster
+        for node in cluster.nodes.values():
+            node.watch_engine = self.watch
+
+    def finish(self) -> None:
+        """Add the sites to the history, and the versions that nodes had after each restart."""
+        setup = self._history.setup
+        if self._cluster.shape.zones and not setup.sites:
+            setup.sites = tuple(node.config.zone for node in self._cluster.nodes.values())
+        holdings = self._history.holdings
+        for one in self._history.recoveries:
+            before = {held.key for held in holdings if held.node == one.node and held.at_ms <= one.at_ms}
+            found = dict.fromkeys(sorted(before), b"") | {held.key: held.encoded for held in one.sets}
+            for key, encoded in found.items():
+                self._record_holding(one.node, key, key, encoded, one.at_ms)
+        holdings.sort(key=lambda held: held.at_ms)
+
+
 class _RecordedStream(ServedStream):
     """Tells a recorder of each write, and notes when its last byte is delivered."""
 
-    def __init__(self, recorder: Recorder, *facts: Any) -> None:
+    def __init__(self, recorder: NetworkRecorder, *facts: Any) -> None:
         super().__init__(*facts)
         self._recorder = recorder
         self._reader = FrameReader() if self._is_between_nodes else None
@@ -129,13 +136,18 @@ class _RecordedStream(ServedStream):
     def write(self, data: Any) -> None:
         if data and self.process.alive and not (self._closing or self._fin_sent):
             raw = bytes(data)
-            if self._reader is None:
-                messages = self._recorder.words_sent(self._sender, self._receiver, self._number, raw)
-            else:
-                messages = self._recorder.frames_sent(self._sender, self._receiver, self._reader.feed(raw))
             self._written += len(raw)
-            self._undelivered_messages.append((self._written, messages))
+            self._undelivered_messages.append((self._written, self._messages_of(raw)))
         super().write(data)
+
+    def _messages_of(self, data: bytes) -> list[Message]:
+        if self._reader is not None:
+            try:
+                return self._recorder.frames_sent(self._sender, self._receiver, self._reader.feed(data))
+            except ProtocolError:
+                # A simulated program may speak its own protocol between machines.
+                self._reader = None
+        return self._recorder.words_sent(self._sender, self._receiver, self._number, data)
 
     def arrive(self) -> None:
         sender = self.other

@@ -15,7 +15,7 @@ import inspect
 import random
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
@@ -140,6 +140,10 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
             asyncio._unregister_task(task)
             self._dead_tasks.append(task)
 
+    def _asyncgen_finalizer_hook(self, generator: AsyncGenerator[Any, Any]) -> None:
+        """Close a dropped async generator. asyncio's own hook expects to be called from any thread."""
+        self.call_soon(lambda: self.create_task(generator.aclose()))
+
     def _report(self, callback: Any, error: BaseException) -> None:
         if isinstance(error, (SystemExit, KeyboardInterrupt, SimulationError)):
             raise error
@@ -185,6 +189,9 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
     async def getaddrinfo(self, *args: Any, **named: Any) -> NoReturn:
         _refuse("a look-up of names")
 
+    async def _make_subprocess_transport(self, *args: Any, **named: Any) -> NoReturn:
+        _refuse("a subprocess")
+
     def _write_to_self(self) -> None:
         """Do nothing, because the loop never blocks in a system call."""
 
@@ -193,7 +200,7 @@ class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]
 
 
 def _refuse(what: str) -> NoReturn:
-    raise SimulationError(f"{what} in a simulated world")
+    raise SimulationError(f"{what} in a simulated world: only the event loop's own calls run in virtual time")
 
 
 def _unwind(work: Any) -> None:
@@ -262,7 +269,7 @@ def _as_current(loop: VirtualLoop) -> Iterator[None]:
 def in_steps(factory: Callable[[], VirtualLoop] = VirtualLoop) -> Iterator[Callable[[Awaitable[Any]], Any]]:
     """Yield a function that runs an awaitable in virtual time.
 
-    Time stands still between its calls. Tasks that remain after the block are abandoned.
+    No time passes between its calls. Tasks that remain after the block are abandoned.
     """
     loop = factory()
 
