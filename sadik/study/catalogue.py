@@ -73,7 +73,7 @@ def find_study(name: str) -> Study:
     assert module is not None
     if not callable(getattr(module, "run", None)):
         raise InvalidRequest(f"{name} has no function run(options), as a study has")
-    return _study_from_module(Path(name).stem, name, module)
+    return _study_from_module(Path(name).stem, str(Path(name).absolute()), module)
 
 
 def is_file(name: str) -> bool:

@@ -14,7 +14,9 @@ from sadik.errors import InvalidRequest
 def load_file(path: str) -> ModuleType | None:
     """Import a file as a module; None for an empty path. Errors of the file are passed on.
 
-    The module has the same name in every process, so that workers find its functions.
+    The module has the same name in every process, so that workers find its functions. The file's directory
+    goes to the end of the module path, so the file can import the modules beside it, and none of them hides a
+    module that Sadik needs.
     """
     if not path:
         return None
@@ -22,6 +24,8 @@ def load_file(path: str) -> ModuleType | None:
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
         raise ImportError(f"{path} is not a Python file")
+    if (directory := str(Path(path).resolve().parent)) not in sys.path:
+        sys.path.append(directory)
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     spec.loader.exec_module(module)

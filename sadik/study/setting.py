@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Coroutine, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field, fields, replace
+from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from sadik import parts
@@ -68,12 +69,16 @@ _CHANGE_AT: Final = 0.25
 _WORKER_PROGRAM: Final = """\
 import sys
 from sadik.study.setting import Setting, serve
+sys.path.append(sys.argv.pop())
 for name in sys.argv[2:]:
     if name not in Setting.__dataclass_fields__:
         sys.exit(f"its settings have no {name}")
 serve()
 """
-"""The program for another Python environment. It refuses fields that an older Sadik would ignore."""
+"""The program for another Python environment. It refuses fields that an older Sadik would ignore.
+
+Its arguments are the study's file, the names of the fields in use, and the directory of the user's modules.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -384,7 +389,10 @@ def _run_in_other_python(seed: str, setting: Setting, file: str) -> Outcome:
     """Run a setting with the Sadik of another Python environment."""
     usual = Setting()
     given = [one.name for one in fields(Setting) if getattr(setting, one.name) != getattr(usual, one.name)]
-    command = [setting.python, *PYTHON[1:], "-c", _WORKER_PROGRAM, file, *given]
+    # A notebook has no file, and imports from the working directory.
+    script = file or getattr(sys.modules["__main__"], "__file__", "")
+    directory = Path(script).resolve().parent if script else Path.cwd()
+    command = [setting.python, *PYTHON[1:], "-c", _WORKER_PROGRAM, file, *given, str(directory)]
     work = pickled((seed, replace(setting, python="")))
     try:
         done = subprocess.run(command, input=work, capture_output=True, check=False)
