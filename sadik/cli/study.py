@@ -12,6 +12,7 @@ from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from rich.console import Console
 from rich.progress import TaskID
 from rich.text import Text
 
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from sadik.study.report import Result
 
 ALL: Final = "all"
+_WIDTH_MAX: Final = 110
+"""Longer lines are hard to follow, also in a wide terminal or in a file."""
 REPORT: Final = "report.html"
 
 
@@ -193,10 +196,16 @@ def _list(studies: Sequence[Study], as_json: bool) -> None:
     console.print("`sadik study replay TRACE` compares quorums under the requests of a trace.")
 
 
+def _console() -> Console:
+    console = people()
+    console.width = min(console.width, _WIDTH_MAX)
+    return console
+
+
 def _show(result: Result) -> None:
     from sadik.study.report import beside_published, sample_sizes
 
-    console = people()
+    console = _console()
     console.print(Text(result.study.title, style="bold"))
     _show_table(result.table)
     if sizes := sample_sizes(result.table):
@@ -215,18 +224,27 @@ def _show(result: Result) -> None:
 
 
 def _show_table(table: Table, keys: int | None = None) -> None:
-    """A table that is too wide comes in several parts. Each part repeats the columns that name the rows."""
+    """Print a table without its empty columns.
+
+    A table that is too wide comes in several parts. Each part repeats the columns that name the rows.
+    """
     from sadik.study.intervals import Estimate
     from sadik.study.report import shown
 
-    console, folded = people(), table.folded()
+    console = _console()
+    # The column "setting" repeats the values of the varied columns.
+    repeated = table.varied if "setting" in table.columns else ()
+    folded = [(name, cells) for name, cells in table.folded() if name not in repeated]
     if keys is None:
         measured = [any(isinstance(cell, Estimate | float) for cell in cells) for _, cells in folded]
         estimated = [any(isinstance(cell, Estimate) for cell in cells) for _, cells in folded]
         keys = next((marks.index(True) for marks in (estimated, measured) if any(marks)), 0)
     columns = [[name, *map(shown, cells)] for name, cells in folded]
+    empty = [column for column in columns[max(1, keys) :] if set(column[1:]) == {shown(None)}]
     parts = [columns[:keys]]
     for column in columns[keys:]:
+        if column in empty:
+            continue
         width = sum(max(map(len, one)) + 2 for one in (*parts[-1], column)) - 2
         if width > console.width and len(parts[-1]) > keys:
             parts.append(columns[:keys])
@@ -236,6 +254,9 @@ def _show_table(table: Table, keys: int | None = None) -> None:
         for row in zip(*(column[1:] for column in part), strict=True):
             rows.add_row(*map(Text, row))
         console.print(*([] if part is parts[0] else [""]), rows)
+    if empty:
+        names = ", ".join(column[0] for column in empty)
+        console.print(Text(f"Omitted because they are empty: {names}.", style="dim"))
 
 
 def _document(result: Result) -> dict[str, object]:

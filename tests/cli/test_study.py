@@ -85,6 +85,23 @@ def test_a_wide_table_comes_in_parts_that_repeat_the_names_of_rows(study, tmp_pa
     assert "Samples: 3 for a, b" in " ".join(out.split())
 
 
+def test_output_to_a_pipe_is_narrow_and_has_no_empty_columns(study, tmp_path, monkeypatch):
+    monkeypatch.delenv("COLUMNS")
+    path = tmp_path / "wide.py"
+    path.write_text(
+        "from sadik.study import *\n"
+        "def run(options):\n"
+        "    row = ('r=1', 1, mean_of([[]]), None, *[mean_of(range(1000, 1003))] * 12)\n"
+        "    columns = ['setting', 'r', 'rare', 'unknown', *(f'figure_{i}' for i in range(12))]\n"
+        "    return Table(columns, [row], ['A long note. ' * 20], varied=['r'])\n"
+    )
+    lines = study(path)[1].splitlines()
+    assert max(map(len, lines)) <= 110
+    assert lines[1].split()[:2] == ["setting", "figure_0"]
+    assert "Omitted because they are empty: rare, unknown." in lines
+    assert json.loads(study(path, "--json")[1])["columns"][:4] == ["setting", "r", "rare", "unknown"]
+
+
 def test_json_is_the_table_with_its_notes(study, own):
     """Programs get all digits, and nothing else on standard output."""
     code, out, _ = study(own, "--json", "--seed", 3)
