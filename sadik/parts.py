@@ -5,6 +5,7 @@ A package names each of its parts in an entry point. Sadik's own parts are found
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -90,6 +91,24 @@ class Parts(NamedTuple):
 
 
 INSTALLED: Final = Parts()
+_CUSTOM: Final = "custom"
+
+
+def name_parts(options: Mapping[str, Any]) -> tuple[dict[str, Any], Parts]:
+    """Replace the objects among the options ``engine``, ``hash`` and ``placement`` by names.
+
+    Data directories store these names, so they must never change.
+
+    Returns:
+        A copy of all options, and the groups in which the names stand for the objects.
+    """
+    named, groups = dict(options), {"engine": ENGINES, "hash": HASHES, "placement": PLACEMENTS}
+    for option, group in groups.items():
+        if callable(part := options.get(option)):
+            # The class name keeps another engine from opening the directory. A hash has a check value.
+            name = getattr(part, "__name__", _CUSTOM).lower().strip("_") if group is ENGINES else _CUSTOM
+            named[option], groups[option] = name, group.with_part(name, part)
+    return named, Parts(groups["engine"], groups["hash"], groups["placement"])
 
 
 def rescan() -> None:

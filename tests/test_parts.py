@@ -7,7 +7,7 @@ import json
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.parts import RESOLVERS
+from sadik.parts import INSTALLED, RESOLVERS, name_parts
 from tests.installed import installed
 
 
@@ -41,3 +41,14 @@ def test_two_packages_with_one_name_are_refused(tmp_path):
         pytest.raises(InvalidRequest, match="the packages one and two each have a resolver 'mine'"),
     ):
         RESOLVERS.load("mine")
+
+
+def test_objects_get_the_names_under_which_a_node_finds_them():
+    """Data directories store these names, so they must never change."""
+    options, parts = name_parts(
+        {"engine": json.JSONDecoder, "hash": json.loads, "placement": "tokens", "n": 3}
+    )
+    assert options == {"engine": "jsondecoder", "hash": "custom", "placement": "tokens", "n": 3}
+    assert parts.engines.load("jsondecoder") is json.JSONDecoder
+    assert parts.hashes.load("custom") is json.loads
+    assert parts.placements == INSTALLED.placements

@@ -7,8 +7,9 @@ begin with copies of those disks.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
+from typing import Any
 
 from sadik.config import (
     ClusterConfig,
@@ -20,15 +21,18 @@ from sadik.config import (
     StorageConfig,
     SyncMode,
 )
+from sadik.errors import InvalidRequest
 from sadik.hashing.address_hash import DEFAULT, address_hash
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
 from sadik.members.placements import BALANCED, Placement
 from sadik.node.buckets.key_placement import KeyPlacement
+from sadik.parts import Parts, name_parts
 from sadik.settings import Address
 from sadik.sim.nodes.node import HTTP_PORT, PEER_PORT, RESP_PORT, host_of
 from sadik.sim.nodes.witness import BUCKET
+from sadik.sim.runtime.guest_engine import check_engine
 
 CLUSTER = "sim"
 DIRECTORY = "/data"
@@ -49,16 +53,19 @@ class Shape:
         spares: Number of further machines, which are not in the layout yet.
         zones: Number of zones over which the nodes are spread; 0 for none.
         partitions: Number of partitions.
-        placement, vnodes: As the options of a node; 0 vnodes for the placement's default.
+        placement: The name or the function of the placement.
+        vnodes: As the option of a node; 0 for the placement's default.
         slots: Whether the bucket that clients use has the property ``slots``.
         crowd: Number of buckets that have one key each from the beginning, and that no client uses.
         exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
-        engine: The name of the storage engine (``guest_engine.py``).
-        hash: The name of the hash that places the keys.
+        engine: The name or the class of the storage engine (``guest_engine.py``).
+        hash: The name or the function of the hash that places the keys.
         secret: The secret of the nodes, which users need.
         sync: Durability mode; ``sync_interval_ms`` is its interval.
         small_limits: Whether batches, values, segments and draining have limits that a short run reaches.
         processes: The process counts of the first nodes. Each process has its own host and disk.
+    Raises:
+        InvalidRequest: An object is not a usable engine, hash or placement.
     """
 
     nodes: int = 5
@@ -81,19 +88,38 @@ class Shape:
     clock_offset_max_ms: int = 500
     slots: bool = False
     exact_n: int = 0
-    engine: str = "log"
-    hash: str = DEFAULT
-    placement: str = BALANCED.name
+    # Plans are JSON, for which msgspec allows no union with a callable. An object may be unhashable.
+    engine: Any = field(default="log", hash=False)
+    hash: Any = field(default=DEFAULT, hash=False)
+    placement: Any = field(default=BALANCED.name, hash=False)
     vnodes: int = 0
     secret: bytes | None = None
     takeover_ms: int = ClusterConfig().takeover_ms
     small_limits: bool = True
     processes: tuple[int, ...] = ()
 
+    def __post_init__(self) -> None:
+        for option, kind in (("engine", "class"), ("hash", "function"), ("placement", "function")):
+            if not (isinstance(part := getattr(self, option), str) or callable(part)):
+                raise InvalidRequest(f"{option} is a name or a {kind}, not {part!r}")
+        names, parts = self._named_parts()
+        if callable(self.engine):
+            if names["engine"] in ("log", "memory"):
+                raise InvalidRequest(
+                    f"{names['engine']!r} is the name of a built-in engine; rename the class"
+                )
+            check_engine(names["engine"], parts.engines)
+        if callable(self.hash):
+            address_hash(names["hash"], parts.hashes)
+
+    def _named_parts(self) -> tuple[dict[str, Any], Parts]:
+        return name_parts({"engine": self.engine, "hash": self.hash, "placement": self.placement})
+
     @property
     def chosen_placement(self) -> Placement:
         """The placement that ``placement`` and ``vnodes`` name. Raises InvalidRequest if they are wrong."""
-        return Placement.chosen(self.placement, self.vnodes or None)
+        names, parts = self._named_parts()
+        return Placement.chosen(names["placement"], self.vnodes or None, parts.placements)
 
     @property
     def replicas(self) -> int:
@@ -119,7 +145,8 @@ class Shape:
     @property
     def hasher(self) -> Hasher | None:
         """The hash function of keys, in the form that kernels take."""
-        return _cached_address_hash(self.hash).hasher
+        hasher: Hasher | None = self.hash if callable(self.hash) else _cached_address_hash(self.hash).hasher
+        return hasher
 
     def process_configs(self, *, everybody: bool = False) -> Iterator[NodeConfig]:
         """The configurations of all processes, in the order of their machines."""
@@ -148,13 +175,15 @@ class Shape:
         """
         host = host_of(number)
         seeds = range(len(self.names)) if everybody else range(1)
+        names, parts = self._named_parts()
         config = NodeConfig(
+            parts=parts,
             node_id=NodeId(f"n{number + 1}"),
             cluster=CLUSTER,
             partitions=self.partitions,
-            placement=self.placement,
+            placement=names["placement"],
             vnodes=self.vnodes or None,
-            hash=self.hash,
+            hash=names["hash"],
             data_directory=DIRECTORY,
             zone=f"z{number % self.zones}" if self.zones else "default",
             peer=Address(host, PEER_PORT),
@@ -165,7 +194,7 @@ class Shape:
             resp=RespConfig(listen=Address(host, RESP_PORT)),
             http=HttpConfig(listen=Address(host, HTTP_PORT)),
             storage=StorageConfig(
-                engine=self.engine,
+                engine=names["engine"],
                 sync=self.sync,
                 sync_interval_ms=self.sync_interval_ms,
             ),

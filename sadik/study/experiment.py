@@ -191,6 +191,8 @@ class Experiment:
         )
         columns = ("setting", *self.varied, *every, "unbeaten")
         notes = [note] if differences.rows else []
+        if len({str(one.engine) for one in settings}) > 1:
+            notes.append("Engines take no simulated time, so the latencies do not compare their speed.")
         for name, runs in found.items():
             notes += failure_notes((one.load for one in runs), f"({name})")
         return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
@@ -224,15 +226,20 @@ def _labelled_values(field: str, values: Iterable[Any] | Mapping[str, Any]) -> l
     pairs: list[tuple[Cell, Any]] = []
     for label, value in values.items() if isinstance(values, Mapping) else ((one, one) for one in values):
         if not (label is None or isinstance(label, str | int | float)):
-            # A usual repr has an address, which differs from run to run.
-            has_address = " at 0x" in repr(label)
-            label = getattr(label, "__name__", type(label).__name__) if has_address else repr(label)
+            label = label_of(label)
         pairs.append((label, value))
     if not pairs or len({label for label, _ in pairs}) < len(pairs):
         raise InvalidRequest(
             f"{field} needs values with different names, not {[label for label, _ in pairs]}"
         )
     return pairs
+
+
+def label_of(value: object) -> str:
+    """The name of a class or function, or a description of another object, as tables show it."""
+    # A usual repr has an address, which differs from run to run.
+    text = type(value).__name__ if " at 0x" in repr(value) else repr(value)
+    return str(getattr(value, "__name__", text))
 
 
 def _is_significant(difference: Estimate) -> bool | None:

@@ -15,7 +15,8 @@ from sadik import parts
 from sadik.config import VNODES_MAX, SyncMode
 from sadik.env.imports import PYTHON
 from sadik.errors import InvalidRequest, SadikError
-from sadik.members.placements import BALANCED, Placement
+from sadik.kernels.buffers import Hasher
+from sadik.members.placements import BALANCED, Task
 from sadik.node.buckets.quorum_names import Quorum
 from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection, load_policy
 from sadik.sim.clients.applications import APPLICATIONS, Application, AuditedLoad
@@ -28,6 +29,7 @@ from sadik.sim.shape import Shape
 from sadik.sim.testbed import Links, Testbed, Through, measure, steady
 from sadik.sim.traffic import ZIPF
 from sadik.sim.work import MEASURED, Costs
+from sadik.storage.key_value_engine import KeyValueEngine
 from sadik.study.fault_words import NO_FAULT, PlannedFault, faults_of, strike
 from sadik.study.own import load_file, pickled
 from sadik.study.round_trips import ROUND_TRIP_MS_MAX, SITES_MAX, RoundTrips
@@ -115,7 +117,7 @@ class Setting:
     python: str = ""
     work: float | Costs = 0
     partitions: int = 64
-    placement: str | None = None
+    placement: str | Callable[[Task], object] | None = None
     vnodes: int | None = None
     bandwidth: float | None = None
     loss: float = 0
@@ -124,8 +126,8 @@ class Setting:
     fault: str = NO_FAULT
     distribution: str | float = "zipf"
     bucket: str = "plain"
-    hash: str = Shape().hash
-    engine: str = Shape().engine
+    hash: str | Hasher = Shape().hash
+    engine: str | type[KeyValueEngine] = Shape().engine
     takeover_ms: int = Shape().takeover_ms
     replica_selection: ReplicaSelection | str | None = None
     failure_detector: FailureDetector | str | None = None
@@ -170,8 +172,11 @@ class Setting:
             raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
         if not callable(self.workload):
             workload_of(str(self.workload), 1, self.skew, 1)
-        parts.HASHES.check(self.hash)
-        check_engine(self.engine)
+        Shape(engine=self.engine, hash=self.hash)  # Checks the parts that are objects.
+        if isinstance(self.hash, str):
+            parts.HASHES.check(self.hash)
+        if isinstance(self.engine, str):
+            check_engine(self.engine)
         self.planned_faults()
         self.policies()
         self._check_layout()
@@ -236,18 +241,21 @@ class Setting:
             raise InvalidRequest(f"leaves must be less than nodes={self.nodes}, not {self.leaves}")
         if self.vnodes is not None and (type(self.vnodes) is not int or not 1 <= self.vnodes <= VNODES_MAX):
             raise InvalidRequest(f"vnodes is a whole number from 1 to {VNODES_MAX:,}, not {self.vnodes!r}")
-        self.chosen_placement()
+        self.placement_fields()
 
-    def chosen_placement(self) -> Placement:
-        """The placement that ``placement`` and ``vnodes`` name.
+    def placement_fields(self) -> dict[str, Any]:
+        """The fields ``placement`` and ``vnodes`` of the cluster's shape. Raises InvalidRequest.
 
         ``vnodes`` alone means ``tokens``. ``balanced`` ignores ``vnodes``, so an experiment may vary both.
         """
-        if self.placement is None and self.vnodes is not None:
-            return Placement.chosen("tokens", self.vnodes)
-        if self.placement in (None, BALANCED.name):
-            return BALANCED
-        return Placement.chosen(str(self.placement), self.vnodes)
+        placement = self.placement
+        if placement is None:
+            placement = "tokens" if self.vnodes else BALANCED.name
+        vnodes = 0 if placement == BALANCED.name else self.vnodes or 0
+        return {
+            "placement": placement,
+            "vnodes": Shape(placement=placement, vnodes=vnodes).chosen_placement.vnodes,
+        }
 
     @property
     def site_count(self) -> int:
@@ -351,15 +359,13 @@ def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, 
 
     sites, work = setting.site_count, setting.work
     costs = work if isinstance(work, Costs) else MEASURED.times(work) if work else None
-    placement = setting.chosen_placement()
     shape = steady(
         nodes=setting.nodes,
         n=setting.n,
         zones=sites if sites > 1 else 0,
         sync=setting.sync,
         partitions=setting.partitions,
-        placement=placement.name,
-        vnodes=placement.vnodes,
+        **setting.placement_fields(),
         **{
             "hash": setting.hash,
             "engine": setting.engine,

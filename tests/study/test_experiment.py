@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -9,9 +11,11 @@ import pytest
 from sadik.errors import InvalidRequest
 from sadik.sim.latency import Constant
 from sadik.sim.policy import Policy
+from sadik.storage import KeyValueEngine
 from sadik.study import Options, mean_of
 from sadik.study.experiment import Experiment, Setting
 from sadik.study.round_trips import read_round_trips
+from sadik.study.setting import on_cluster
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -119,3 +123,77 @@ def test_routed_clients_fail_over_from_a_dead_node(policy):
         workload=mixed, through="layout", policy=policy, fault="kill", seconds=1, per_s=50, clients=3
     )
     assert Experiment(base).run(Options(repetitions=1)).column("failed")[0] < 0.02
+
+
+def own_parts():
+    """Return an engine, a hash and a placement that no other process can import."""
+
+    class DictEngine(KeyValueEngine):
+        def connect(self, directory):
+            self.pairs = {}
+
+        def read(self, key):
+            return self.pairs.get(key)
+
+        def walk(self, first, last):
+            return sorted(pair for pair in self.pairs.items() if first <= pair[0] <= last and pair[1])
+
+        def write(self, changes):
+            self.pairs.update(changes)
+
+        def flush(self): ...
+
+        def disconnect(self): ...
+
+    def md5(data):
+        return hashlib.md5(data).digest()
+
+    @dataclass
+    class Fixed:
+        first: int
+
+        def __call__(self, task):
+            return [
+                [(self.first + step) % len(task.nodes) for step in range(task.replicas)]
+            ] * task.partitions
+
+    return {"engine": DictEngine, "hash": md5, "placement": Fixed(1)}
+
+
+def test_nodes_use_the_parts_that_a_setting_has_as_objects():
+    async def story(bed):
+        await bed.client().set(b"key")
+        await bed.sleep(0.1)
+        node = bed.nodes[1]
+        assert node.node.store.sets([bed.cluster.shape.digest(b"key")])[0]
+        assert bed.cluster.shape.hasher is parts["hash"]
+        return node.config.storage.engine, node.node.members.state.layout.assignment.tolist()
+
+    parts = own_parts()
+    assert on_cluster(Setting(nodes=4, partitions=2, **parts), story, "1") == ("dictengine", [[1, 2, 3]] * 2)
+
+
+@pytest.mark.deep
+def test_objects_reach_worker_processes_and_are_labelled_by_their_names():
+    engine, md5, placement = own_parts().values()
+    base = Setting(workload="counters", seconds=0.1, keys=2, clients=2, partitions=4)
+    experiment = Experiment(base, engine=["log", engine], hash=[md5], placement={"fixed": placement})
+    table = experiment.run(Options(jobs=2, repetitions=1))
+    assert table.column("setting")[1] == "engine=DictEngine hash=md5 placement=fixed"
+    assert table.column("failed") == [0, 0]
+    assert any("no simulated time" in note for note in table.notes)
+
+
+@pytest.mark.parametrize(
+    ("given", "complaint"),
+    [
+        ({"engine": dict}, "no subclass of sadik.storage.KeyValueEngine"),
+        ({"engine": own_parts()["engine"]()}, "engine is a name or a class, not <"),
+        ({"engine": type("Memory", (own_parts()["engine"],), {})}, "rename the class"),
+        ({"hash": bytes}, "must give 16 bytes"),
+        ({"placement": 5}, "placement is a name or a function, not 5"),
+    ],
+)
+def test_an_object_that_is_no_such_part_is_refused(given, complaint):
+    with pytest.raises(InvalidRequest, match=complaint):
+        Setting(**given)
