@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from functools import partial
 from itertools import product
@@ -11,6 +11,7 @@ from typing import Any, Final
 from sadik.errors import InvalidRequest
 from sadik.sim.clients.applications import APPLICATIONS, AuditedLoad
 from sadik.sim.load import Answers, Load
+from sadik.study.effects import why_not_comparable
 from sadik.study.interface import Cell, Options, Plot, Table
 from sadik.study.intervals import (
     Estimate,
@@ -147,7 +148,8 @@ class Experiment:
             self.settings[name] = replace(
                 base or Setting(), **{field: one[1] for field, one in chosen.items()}
             )
-        _check_effects(list(self.settings.values()))
+        compared = [name for name, values in zip(varied, choices, strict=True) if len(values) > 1]
+        _check_effects(list(self.settings.values()), compared)
 
     def run(self, options: Options | None = None, **figures: Figure) -> Table:
         """Run all settings, and return a table with one row for each.
@@ -191,24 +193,37 @@ class Experiment:
         )
         columns = ("setting", *self.varied, *every, "unbeaten")
         notes = [note] if differences.rows else []
+        for field in self._fields_with_identical_runs(found):
+            notes.append(f"{field} had no effect in these settings: all its values gave identical runs.")
         if len({str(one.engine) for one in settings}) > 1:
             notes.append("Engines take no simulated time, so the latencies do not compare their speed.")
         for name, runs in found.items():
             notes += failure_notes((one.load for one in runs), f"({name})")
         return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
 
+    def _fields_with_identical_runs(self, found: Mapping[str, Sequence[Outcome]]) -> Iterator[str]:
+        """The compared fields whose values changed no outcome, in any combination of the other fields."""
+        for place, field in enumerate(self.varied):
+            groups: dict[tuple[Cell, ...], list[Sequence[Outcome]]] = {}
+            for name, cells in self.cells.items():
+                groups.setdefault((*cells[:place], *cells[place + 1 :]), []).append(found[name])
+            if all(group.count(group[0]) == len(group) > 1 for group in groups.values()):
+                yield field
 
-def _check_effects(settings: Sequence[Setting]) -> None:
+
+def _check_effects(settings: Sequence[Setting], compared: Sequence[str]) -> None:
     """Raise ``InvalidRequest`` for a value, other than a default, that takes effect in no combination."""
+
+    def reason_of(setting: Setting, name: str) -> str:
+        return setting.why_without_effect(name) or (
+            why_not_comparable(setting, name) if name in compared else ""
+        )
+
     default = Setting()
     for setting, name in product(settings, (field.name for field in fields(Setting))):
-        value, reason = getattr(setting, name), setting.why_without_effect(name)
+        value, reason = getattr(setting, name), reason_of(setting, name)
         alike = (other for other in settings if getattr(other, name) is value)
-        if (
-            reason
-            and value != getattr(default, name)
-            and all(other.why_without_effect(name) for other in alike)
-        ):
+        if reason and value != getattr(default, name) and all(reason_of(other, name) for other in alike):
             raise InvalidRequest(f"{name} has no effect {reason}")
 
 

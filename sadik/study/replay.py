@@ -82,7 +82,8 @@ def run(options: Options) -> Table:
         n = given.get("n", [3])[0]
         quorums = sorted({1, n // 2 + 1, n}) if type(n) is int else [1]
         given = {"r": quorums, "w": quorums} | given
-    experiment = experiment_of(given, options.input)
+    # The workload is not run. It tells the checks of effects that a trace may have updates.
+    experiment = experiment_of({**given, "workload": ["INCR"]}, options.input)
     trace = read_trace(options.trace, options.trials(REQUESTS), options.sample)
     times_s = _times_s(trace, options.seed)
     count = min(options.repetitions, len(times_s))

@@ -204,19 +204,19 @@ class Setting:
         value, nodes = getattr(self, name), self.nodes + self.joins
         match name:
             case "far_ms" | "link" if isinstance(self.sites, RoundTrips):
-                return "with a table of round trips"
+                return "with a table of round trips; change the table instead"
             case "far_ms" if self.site_count == 1:
                 return "with one site; also set sites=3"
             case "bandwidth" | "loss" | "link" | "takeover_ms" if nodes == 1:
-                return "with one node"
+                return "with one node; also set nodes=3"
             case _ if name in KINDS and nodes == 1:
-                return "with one node"
+                return "with one node; also set nodes=3"
             case "n" | "r" | "w" | "pr" | "pw" if isinstance(value, int) and value > nodes:
-                return f"above nodes={nodes}"
+                return f"above nodes={nodes}; also set nodes={value}"
             case "hash" | "engine" | "takeover_ms" if name in self.shape:
-                return "when shape sets it too"
+                return "when shape sets it too; remove it from shape"
             case "vnodes" if self.placement == BALANCED.name:
-                return "with the placement balanced"
+                return "with the placement balanced; set placement=tokens"
             case "bucket" if value == "home" and self.site_count == 1:
                 return "with one site; also set sites=3"
             case "lww" if self.bucket == "exact":
