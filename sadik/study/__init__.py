@@ -19,6 +19,7 @@ beside ours), and ``INPUT`` (a few words on the file that ``--input`` names, rea
 
 from __future__ import annotations
 
+from sadik.study.catalogue import run_study
 from sadik.study.interface import Cell, Options, Plot, Published, Random, Table, random_of
 from sadik.study.intervals import (
     Estimate,
@@ -44,5 +45,6 @@ __all__ = [
     "quantile_of",
     "random_of",
     "ratio_of",
+    "run_study",
     "share_of",
 ]

@@ -5,10 +5,10 @@ from __future__ import annotations
 import importlib
 import inspect
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 from sadik.errors import InvalidRequest
 from sadik.study.interface import Options, Plot, Published, Table
@@ -74,6 +74,30 @@ def find_study(name: str) -> Study:
     if not callable(getattr(module, "run", None)):
         raise InvalidRequest(f"{name} has no function run(options), as a study has")
     return _study_from_module(Path(name).stem, str(Path(name).absolute()), module)
+
+
+def run_study(name: str, options: Options | None = None, /, **vary: Any) -> Table:
+    """Run a study as ``sadik study NAME`` does, and return its table.
+
+    Args:
+        name: A built-in study, or the path of a user's study.
+        vary: As ``--vary``: for each field one value, or a list, tuple or range of values.
+    Raises:
+        InvalidRequest: There is no such study, or it cannot use these options.
+    """
+    study, options = find_study(name), options or Options()
+    if vary and options.vary:
+        raise InvalidRequest("give the values to vary as keyword arguments or in the options, not both")
+    if (vary or options.vary) and name not in (COMPARE, REPLAY, VNODES):
+        raise InvalidRequest(f"only {COMPARE}, {REPLAY} and {VNODES} take settings")
+    if options.input is not None and not study.input:
+        raise InvalidRequest(f"{study.name} reads no input")
+    if (options.trace or options.sample != 1) and name != REPLAY:
+        raise InvalidRequest(f"only {REPLAY} takes a trace")
+    values = {
+        field: given if isinstance(given, list | tuple | range) else [given] for field, given in vary.items()
+    }
+    return study.run(replace(options, file=study.file or options.file, vary=values or options.vary))
 
 
 def is_file(name: str) -> bool:

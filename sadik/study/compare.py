@@ -41,13 +41,18 @@ def run(options: Options) -> Table:
     if "workload" not in given and all(len(values) == 1 for values in given.values()):
         raise InvalidRequest("name the values to compare, such as --vary r=1,2 --vary w=1,2")
     table = experiment_of(given, options.input).run(options)
-    logs = [one.removeprefix(MONITOR) for one in given.get("workload", ()) if one.startswith(MONITOR)]
+    logs = [one.removeprefix(MONITOR) for one in given.get("workload", ()) if str(one).startswith(MONITOR)]
     skipped = [note for path in logs for note in read_monitor_log(path).notes]
     return replace(table, notes=[*table.notes, *skipped, *skipped_lines(options.input)])
 
 
-def values_of(vary: Sequence[str]) -> dict[str, list[Any]]:
+def values_of(vary: Sequence[str] | Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
     """Parse the arguments of ``--vary`` into the values of each field. Raises InvalidRequest."""
+    if isinstance(vary, Mapping):
+        experiment.check_fields(vary)
+        if empty := [name for name, values in vary.items() if not values]:
+            raise InvalidRequest(f"{empty[0]} needs a value")
+        return {name: list(values) for name, values in vary.items()}
     given: dict[str, list[Any]] = {}
     for text in vary:
         name, equals, values = (part.strip() for part in text.partition("="))

@@ -179,7 +179,7 @@ class Options:
         file: The path of a user's study; empty for a shipped one.
         on_step: Called with the number of finished steps, and the number of all steps.
         repetitions: Independent runs of each point. They share the trials, and give the intervals.
-        vary: The words of ``--vary``.
+        vary: The words of ``--vary``, or the values of each field.
         trace, sample: For ``replay``: the path of the trace, and the share of its keys that are played.
         record: The path prefix of the run files of the clusters that ``map`` simulates; empty for none.
     """
@@ -192,7 +192,7 @@ class Options:
     on_step: Callable[[int, int], None] = lambda done, total: None
     repetitions: int = 5
     record: str = ""
-    vary: Sequence[str] = ()
+    vary: Sequence[str] | Mapping[str, Sequence[Any]] = ()
     trace: str = ""
     sample: float = 1.0
 

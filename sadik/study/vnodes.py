@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import combinations, product
 from math import comb
 from typing import Any, Final, NamedTuple
@@ -38,8 +39,11 @@ from sadik.members.layout_change import LayoutChange
 from sadik.members.layout_node import LayoutNode
 from sadik.members.loss import chance_of_loss, replica_sets, size_of_loss
 from sadik.members.placements import BALANCED, Placement
-from sadik.members.staging import first_layout, plan_of
+from sadik.members.staging import next_layout, plan_of
+from sadik.parts import PLACEMENTS as INSTALLED_PLACEMENTS
+from sadik.parts import PartGroup, name_parts
 from sadik.study.compare import values_of
+from sadik.study.experiment import label_of
 from sadik.study.interface import Cell, Options, Plot, Table, random_of
 from sadik.study.intervals import Estimate, mean_of
 
@@ -98,6 +102,14 @@ class Size(NamedTuple):
     sites: int
 
 
+class Candidate(NamedTuple):
+    """A placement to study, with its label in tables and the group that has its function."""
+
+    label: str
+    placement: Placement
+    group: PartGroup
+
+
 class Figures(NamedTuple):
     """The figures of one layout."""
 
@@ -118,28 +130,30 @@ def run(options: Options) -> Table:
     sizes, placements = _sizes(given), _placements(given)
     axis = sorted(given.get("vnodes", VNODES))
     points = [
-        (size, placement, options.trials_each(LAYOUTS_OF_TOKENS if placement.name == "tokens" else LAYOUTS))
-        for size, placement in product(sizes, placements)
+        (size, candidate, options.trials_each(LAYOUTS_OF_TOKENS if candidate.label == "tokens" else LAYOUTS))
+        for size, candidate in product(sizes, placements)
     ]
     rows: list[Sequence[Cell | Estimate]] = []
     curves: list[Sequence[Cell | Estimate]] = []
-    for (size, placement, _), runs in zip(points, options.repeat(_layouts, points), strict=True):
+    for (size, (label, placement, _), _), runs in zip(points, options.repeat(_layouts, points), strict=True):
         columns = [list(zip(*layouts, strict=True)) for layouts in runs]
         means = [mean_of(samples) for samples in zip(*columns, strict=True)]
-        rows.append([*size, placement.name, placement.vnodes or None, *means])
+        rows.append([*size, label, placement.vnodes or None, *means])
         counts = [placement.vnodes] if placement.vnodes else [axis[0], axis[-1]]
-        curves += [[_title(size, sizes), placement.name, count, *means] for count in counts]
+        curves += [[_title(size, sizes), label, count, *means] for count in counts]
     parts = {"curves": Table(("cluster", "placement", "vnodes", *Figures._fields), curves)}
     return Table((*Size._fields, "placement", "vnodes", *Figures._fields), rows, parts=parts)
 
 
-def figures_of(layout: Layout, dead: NodeId, new: LayoutNode) -> Figures:
+def figures_of(
+    layout: Layout, dead: NodeId, new: LayoutNode, group: PartGroup = INSTALLED_PLACEMENTS
+) -> Figures:
     """Compute a layout's figures, for the death of the node ``dead`` and for the join of ``new``."""
     held = layout.held()[0]
     mean = float(held.mean())
-    sent, received = copies_of(layout, LayoutChange("leave", dead), dead)
+    sent, received = copies_of(layout, LayoutChange("leave", dead), dead, group)
     work = sent + received
-    join_sent, join_received = copies_of(layout, LayoutChange("join", new.node, zone=new.zone))
+    join_sent, join_received = copies_of(layout, LayoutChange("join", new.node, zone=new.zone), group=group)
     sets, nodes = replica_sets(layout).tolist(), len(held)
     repair_minutes = max(work.values(), default=0) / mean * NODE_MINUTES
     exposed = DEATHS_A_YEAR * (NOTICE_MINUTES + repair_minutes) / (365 * 24 * 60)
@@ -159,13 +173,13 @@ def figures_of(layout: Layout, dead: NodeId, new: LayoutNode) -> Figures:
 
 
 def copies_of(
-    layout: Layout, change: LayoutChange, dead: str = ""
+    layout: Layout, change: LayoutChange, dead: str = "", group: PartGroup = INSTALLED_PLACEMENTS
 ) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """Count the partitions that each node sends and receives after a change.
 
     As in a real move, a new replica fetches each partition from the old replica that it has used least.
     """
-    after = plan_of(layout, (change,)).after
+    after = plan_of(layout, (change,), group).after
     asked: dict[NodeId, Counter[NodeId]] = {}
     for old, new in zip(layout.assignment.tolist(), after.assignment.tolist(), strict=True):
         sources = [layout.names[number] for number in old if layout.names[number] != dead]
@@ -177,8 +191,8 @@ def copies_of(
     return sum(asked.values(), Counter()), received
 
 
-def _layouts(seed: str, point: tuple[Size, Placement, int]) -> list[Figures]:
-    size, placement, count = point
+def _layouts(seed: str, point: tuple[Size, Candidate, int]) -> list[Figures]:
+    size, (_, placement, group), count = point
     found = []
     for trial in range(count):
         random = random_of(seed, trial)
@@ -187,12 +201,13 @@ def _layouts(seed: str, point: tuple[Size, Placement, int]) -> list[Figures]:
             LayoutNode(NodeId(f"{prefix}-{number:03}"), zone=f"site{number % size.sites}")
             for number in range(size.nodes + 1)
         )
-        layout = first_layout(nodes, partitions=size.partitions, replicas=N, placement=placement)
-        found.append(figures_of(layout, nodes[random.integers(size.nodes)].node, new))
+        joins = [LayoutChange("join", node.node, node.capacity, node.host, node.zone) for node in nodes]
+        layout = next_layout(replace(Layout.empty(size.partitions, N), placement=placement), joins, group)
+        found.append(figures_of(layout, nodes[random.integers(size.nodes)].node, new, group))
     return found
 
 
-def _checked_values(vary: Sequence[str]) -> dict[str, list[Any]]:
+def _checked_values(vary: Sequence[str] | Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
     """Parse the arguments of ``--vary``. Raises InvalidRequest."""
     given = values_of(vary)
     for name, values in given.items():
@@ -210,18 +225,28 @@ def _checked_values(vary: Sequence[str]) -> dict[str, list[Any]]:
                 )
             if name == "partitions" and value.bit_count() != 1:
                 raise InvalidRequest(f"--vary: partitions must be a power of two, not {value}")
-    return {name: list(dict.fromkeys(values)) for name, values in given.items()}
+    return {
+        name: [value for i, value in enumerate(values) if value not in values[:i]]
+        for name, values in given.items()
+    }
 
 
-def _placements(given: Mapping[str, Sequence[Any]]) -> list[Placement]:
+def _placements(given: Mapping[str, Sequence[Any]]) -> list[Candidate]:
     """The placements to study. A plug-in gets vnodes only if they are given. Raises InvalidRequest."""
     found = []
-    for name in given.get("placement") or dict.fromkeys(shipped.name for shipped in PLACEMENTS):
+    for value in given.get("placement") or dict.fromkeys(shipped.name for shipped in PLACEMENTS):
+        names, parts = name_parts({"placement": value})
+        name, group = str(names["placement"]), parts.placements
         if "vnodes" in given and name != BALANCED.name:
-            found += [Placement.chosen(name, count) for count in sorted(given["vnodes"])]
+            chosen = [Placement.chosen(name, count, group) for count in sorted(given["vnodes"])]
         else:
-            found += [shipped for shipped in PLACEMENTS if shipped.name == name] or [Placement.chosen(name)]
-    if "vnodes" in given and found == [BALANCED]:
+            chosen = [shipped for shipped in PLACEMENTS if shipped.name == name]
+        label = label_of(value) if callable(value) else name
+        found += [
+            Candidate(label, placement, group)
+            for placement in chosen or [Placement.chosen(name, None, group)]
+        ]
+    if "vnodes" in given and [candidate.placement for candidate in found] == [BALANCED]:
         raise InvalidRequest("--vary: vnodes has no effect with the placement balanced")
     return found
 

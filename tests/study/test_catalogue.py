@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sadik.errors import InvalidRequest
+from sadik.study import Options, run_study, vnodes
 from sadik.study.catalogue import STUDIES, find_study
 
 
@@ -41,3 +42,38 @@ def test_study_says_what_a_report_needs(name):
 def test_unknown_study_is_told_those_there_are():
     with pytest.raises(InvalidRequest, match="there is no study 'balanc'; there are balance, imbalance"):
         find_study("balanc")
+
+
+ONCE = Options(effort=0.01, repetitions=1)
+
+
+def test_a_program_gets_the_table_of_the_command_line():
+    words = ["nodes=6", "partitions=16,32", "placement=tokens", "vnodes=2"]
+    table = run_study("vnodes", ONCE, nodes=6, partitions=[16, 32], placement="tokens", vnodes=range(2, 3))
+    assert table == vnodes.run(Options(effort=0.01, repetitions=1, vary=words))
+
+
+def test_the_vnode_study_takes_a_placement_as_a_function():
+    def neighbours(task):
+        return [[(first + step) % len(task.nodes) for step in range(3)] for first in range(task.partitions)]
+
+    table = run_study("vnodes", ONCE, nodes=6, partitions=16, placement=["balanced", neighbours])
+    assert table.column("placement") == ["balanced", "neighbours"]
+    assert table.column("loss_chance")[1] == pytest.approx(6 / 20)
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "vary", "complaint"),
+    [
+        ("balance", None, {"nodes": 5}, "only compare, replay and vnodes take settings"),
+        ("balance", Options(input=b"a,b,5"), {}, "balance reads no input"),
+        ("vnodes", Options(trace="trace.csv"), {}, "only replay takes a trace"),
+        ("vnodes", None, {"nodes": []}, "nodes needs a value"),
+        ("vnodes", None, {"node": 5}, "no field 'node'"),
+        ("vnodes", Options(vary=["nodes=5"]), {"sites": 2}, "not both"),
+        ("compare", None, {"workload": print, "far_ms": [1, 2]}, "no effect with one site"),
+    ],
+)
+def test_options_that_a_study_cannot_use_are_refused(name, options, vary, complaint):
+    with pytest.raises(InvalidRequest, match=complaint):
+        run_study(name, options, **vary)
