@@ -37,6 +37,12 @@ from sadik.sim.runtime.guest_engine import check_engine
 CLUSTER = "sim"
 DIRECTORY = "/data"
 MIB = 1 << 20
+LARGE_NODES = 16
+"""From this many nodes on, a cluster forms and starts with shortcuts.
+
+They would change the seeded histories of smaller clusters, which are recorded in tests and in the manual.
+"""
+_LARGE_SEEDS = 3
 
 _cached_address_hash = cache(address_hash)
 
@@ -122,6 +128,11 @@ class Shape:
         return Placement.chosen(names["placement"], self.vnodes or None, parts.placements)
 
     @property
+    def is_large(self) -> bool:
+        """Whether the layout has at least ``LARGE_NODES`` nodes."""
+        return self.nodes >= LARGE_NODES
+
+    @property
     def replicas(self) -> int:
         """The number of replicas of each key."""
         return min(self.n, self.nodes)
@@ -171,10 +182,11 @@ class Shape:
     def config(self, number: int, *, everybody: bool = False) -> NodeConfig:
         """The configuration of machine ``number``, counted from 0.
 
-        Its seed node is the first machine. With ``everybody``, all other machines are seed nodes.
+        Its seed node is the first machine. With ``everybody``, all other machines are seed nodes. A large
+        cluster has only three, because a node opens one more connection to each seed when it starts.
         """
         host = host_of(number)
-        seeds = range(len(self.names)) if everybody else range(1)
+        seeds = range((_LARGE_SEEDS if self.is_large else len(self.names)) if everybody else 1)
         names, parts = self._named_parts()
         config = NodeConfig(
             parts=parts,

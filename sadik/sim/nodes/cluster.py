@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import permutations
 from typing import Any
 
 import msgspec
@@ -18,6 +19,8 @@ from sadik.errors import Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import digest, typed, versions
+from sadik.members.layout import REPLICAS_DEFAULT
+from sadik.members.layout_change import LayoutChange
 from sadik.node.buckets.registry import BucketProperties
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.exact.steps import EXACT
@@ -269,18 +272,36 @@ class SimCluster:
         for node in self.nodes.values():
             node.start()
 
-    async def form(self) -> None:
-        """Found the cluster on empty disks, let the others join, and commit a layout without the spares."""
+    async def form(self, *, as_star: bool = False) -> None:
+        """Found the cluster on empty disks, let the others join, and commit a layout without the spares.
+
+        Args:
+            as_star: Let nodes link only to the founder, for a cluster that is stopped afterwards. A full mesh
+                costs far more. The shape must need no data from any other node.
+        """
         names = self.shape.names
+        first, *others = self.nodes.values()
+        if as_star:
+            for sender, receiver in permutations(others, 2):
+                self.network.close_path(sender.host, receiver.host)
+
+        def have_met() -> bool:
+            if len(self.up()) < len(self.nodes):
+                return False
+            return not first.node.members.absent() if as_star else self.is_linked()
+
+        def have_layout() -> bool:
+            if as_star:
+                counts = {len(machine.node.members.present()) for machine in self.up()}
+                return counts == {len(names)} and len(self.layouts()) == 1 and not self.is_moving()
+            return not self.is_moving() and self.is_agreed()
+
         self.start()
-        await self.wait_until(
-            lambda: len(self.up()) == len(self.nodes) and self.is_linked(), "the nodes meet", 60
-        )
-        first = self.nodes[names[0]]
+        await self.wait_until(have_met, "the nodes meet", 60)
         await self.wait_until(lambda: first.node.members.present() >= {*names}, "all are members", 60)
         if len(names) > 1:
-            await self.act(first, lambda node: _join_all(node, names[1 : self.shape.nodes]))
-        await self.wait_until(lambda: self.is_agreed() and not self.is_moving(), "all have the layout", 60)
+            await self.act(first, lambda node: _join_all(node, self.shape))
+        await self.wait_until(have_layout, "all have the layout", 60)
         # The other nodes have joined with all of their processes.
         if self.shape.processes and (count := self.shape.processes[0]) > 1:
             await self.act(first, lambda node: node.members.commits.divide(node.members.me, count))
@@ -323,9 +344,13 @@ def _sync_time_source(time_s: float | Callable[[], float], rng: random.Random) -
     return lambda: rng.expovariate(1 / time_s) if time_s else 0.0
 
 
-async def _join_all(node: FullNode, names: list[str]) -> None:
-    for name in names:
-        document = await node.administration.stage({"action": "join", "node": name})
+async def _join_all(node: FullNode, shape: Shape) -> None:
+    for number, name in enumerate(shape.names[1 : shape.nodes], 1):
+        # The operator's command also counts the node's processes, and plans the whole layout each time.
+        if shape.is_large and len(shape.processes) <= number < shape.nodes - 1:
+            node.members.stage(LayoutChange("join", NodeId(name)))
+        else:
+            document = await node.administration.stage({"action": "join", "node": name})
     await node.administration.commit(document["version"], force=False)
 
 
@@ -405,7 +430,9 @@ def _form(shape: Shape) -> dict[str, SimFiles]:
     async def story() -> dict[str, SimFiles]:
         trace = EventLog(loop.time)
         cluster = SimCluster(shape, loop, trace, "formation")
-        await cluster.form()
+        # These steps move data between nodes other than the founder.
+        needs_mesh = shape.n != REPLICAS_DEFAULT or shape.exact_n or shape.crowd or shape.processes
+        await cluster.form(as_star=shape.is_large and not needs_mesh)
         await cluster.stop()
         return {name: node.disk for name, node in cluster.nodes.items()}
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from sadik.members.placements import balanced
 from sadik.sim.nodes.cluster import NotInTime, SimCluster, formed_disks
 from sadik.sim.profiles.run_plan import Step
-from sadik.sim.shape import Shape
+from sadik.sim.runtime.network import Network
+from sadik.sim.shape import LARGE_NODES, Shape
 from tests.sim.machines import ask, client, play
 
 
@@ -63,3 +65,32 @@ def test_disks_of_a_formed_cluster_are_copies() -> None:
         one.remove(path)
     assert not one.paths()
     assert other.paths()
+
+
+@pytest.mark.deep
+def test_a_large_cluster_is_planned_once_and_builds_its_mesh_only_in_the_run(monkeypatch) -> None:
+    plans, pairs, connect = [], set(), Network._new_stream_pair
+
+    def place(task):
+        plans.append(len(task.nodes))
+        return balanced.place(task).tolist()
+
+    def note_pair(network, process, listener):
+        streams = connect(network, process, listener)
+        pairs.add(frozenset(stream.local[0] for stream in streams))
+        return streams
+
+    async def story(cluster: SimCluster) -> None:
+        assert not cluster.is_moving()
+        assert not cluster.in_doubt()
+        one = client(cluster)
+        await ask(cluster, one, one.take(Step(0, 0, "set", (1,))))
+        await cluster.wait_until(lambda: not cluster.under_way(), "all is written", 60)
+        holders = {node.name for node in cluster.up() if b"k1" in cluster.holdings(node.node)}
+        assert holders == set(cluster.preference(b"k1")[:3])
+
+    monkeypatch.setattr(Network, "_new_stream_pair", note_pair)
+    shape = Shape(nodes=LARGE_NODES, r=1, zones=3, placement=place)
+    formed_disks(shape)
+    assert (plans, len(pairs)) == ([LARGE_NODES], LARGE_NODES - 1)
+    play(shape, story)
