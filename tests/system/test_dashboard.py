@@ -31,6 +31,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.fixture(scope="module")
+def sites(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Two sites of two nodes. The last test that uses them kills a site."""
+    directory = tmp_path_factory.mktemp("sites")
+    with Cluster.form(directory, 4, zones=("ams", "fra"), options=("--partitions", "64")) as made:
+        yield made
+
+
 @pytest.fixture
 def servers() -> Iterator[ExitStack]:
     """Holds the clusters of one test. They stop after the browser, because an open page polls its node."""
@@ -279,6 +287,7 @@ def test_tokens_are_planned_and_drawn(page: Browser, tmp_path: Path, servers: Ex
     page.wait("document.querySelector('.tokens text')?.textContent === '5 tokens of n1'")
     paths = page.run("[...document.querySelectorAll('.tokens path')].map((one) => one.getAttribute('d'))")
     assert [path.count("M") for path in paths] == [10, 5]
+    assert "Site" not in page.text(".legend")
 
 
 def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, page: Browser) -> None:
@@ -296,11 +305,42 @@ def test_everything_can_be_read_in_the_dark_and_on_a_phone(cluster: Cluster, pag
             assert page.run("document.documentElement.scrollWidth") <= width, path
 
 
-def test_sites_are_told_apart(tmp_path: Path, page: Browser, servers: ExitStack) -> None:
+def test_rings_show_sites_and_dead_nodes(sites: Cluster, page: Browser) -> None:
+    """Both rings mark a dead node by shape and in words, and drop the marks when it returns."""
+
+    def each(selector: str, value: str) -> list[str]:
+        found: list[str] = page.run(f"[...document.querySelectorAll('{selector}')].map((one) => {value})")
+        return found
+
+    def legends() -> list[str]:
+        return [" ".join(row.split()) for row in each(".legend li", "one.innerText")]
+
+    sites[0].document("POST", "/v1/layout/stage", {"action": "placement", "placement": "tokens", "vnodes": 5})
+    page.open(address(sites[0], "#/layout"))
+    click(page, "Commit layout 3")
+    says(page, "track 2")
+    wait_until(lambda: sites[0].layout()["step"] == "settled", 60, "the data has moved")
+    healthy = ["Site ams n1 n3", "Site fra n2 n4", "Site ams track 1 n1 n3", "Site fra track 2 n2 n4"]
+    assert legends() == healthy
+    sites[3].kill()
+    says(page, "n4 down", ".legend")
+    assert legends() == [row.replace("n4", "n4 down") for row in healthy]
+    for ring, owner in ((".owners", "n4, Site fra, down"), (".tokens", "Site fra")):
+        (label,) = each(ring, "one.ariaLabel")
+        assert label.endswith("Site ams: n1 and n3. Site fra: n2 and n4. Node n4 is down.")
+        assert each(f"{ring} g:has(.down) title", "one.textContent") == [owner]
+        assert each(f"{ring} text.error", "one.textContent") == ["1 of 4 nodes down"]
+    for group, faded in (("Site fra", ["n1", "n3"]), ("Nodes that are down", ["n1", "n3", "n2"])):
+        page.run(f"document.querySelector('[name=highlight]').value = '{group}'")
+        page.run("document.querySelector('[name=highlight]').dispatchEvent(new Event('change'))")
+        assert each(".owners .faded title", "one.textContent.split(',')[0]") == faded
+    sites[3].start()
+    page.wait("!document.querySelector('.owners .down, .tokens .down, .faded')")
+    assert legends() == healthy
+
+
+def test_sites_are_told_apart(sites: Cluster, page: Browser) -> None:
     """Nodes stand by site, with the way to the others; a bucket and a key say what each site has."""
-    sites = servers.enter_context(
-        Cluster.form(tmp_path / "cluster", 4, zones=("ams", "fra"), options=("--partitions", "64"))
-    )
     wanted = json.dumps({"n": {"ams": 2, "fra": 1}, "r": "local", "w": "each"}).encode()
     assert sites[0].request("PUT", "/v1/buckets/carts", body=wanted)[0] == 200
     assert sites[0].request("PUT", "/v1/kv/carts/ann", body=b"tea")[0] == 204

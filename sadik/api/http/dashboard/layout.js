@@ -44,7 +44,7 @@ export function layoutView(cluster) {
           `Revert to layout ${overview.moves.base_version}`,
         ),
       holders(cluster),
-      owners(cluster.layout),
+      owners(cluster),
       ring(cluster),
     ),
     h(

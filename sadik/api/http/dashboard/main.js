@@ -7,6 +7,7 @@ import { refresh } from "./history.js";
 import { keysView } from "./keys.js";
 import { layoutView } from "./layout.js";
 import { isLoggedIn, logOut, pageOf, read } from "./node.js";
+import { darkScheme } from "./rings.js";
 import { time } from "./units.js";
 
 const EVERY_MS = 2000;
@@ -142,6 +143,7 @@ addEventListener("hashchange", () => {
   scrollTo(0, 0);
 });
 addEventListener("resize", draw);
+darkScheme.addEventListener("change", draw);
 document.addEventListener("visibilitychange", () => document.hidden || look());
 draw();
 look();

@@ -1,12 +1,17 @@
 // The ring of partitions: one circle for each replica, in the colour of the node that owns it.
+// The replicas of a node that is down are hatched.
 
 import { h } from "./elements.js";
+import { described, downCount, legend, nodesOf, point, sitesOf } from "./rings.js";
 import { counted } from "./units.js";
 
 /** A larger layout is sampled at this many places. */
 const ARCS_MAX = 256;
+/** `group` is the name of the highlighted group of nodes, or empty. */
+const state = { group: "" };
 
-export function owners({ assignment, width, partitions, nodes }) {
+export function owners(cluster) {
+  const { assignment, width, partitions, nodes } = cluster.layout;
   if (!width) return null;
   const numbers = new DataView(Uint8Array.from(atob(assignment), (one) => one.charCodeAt(0)).buffer);
   const arcs = Math.min(partitions, ARCS_MAX);
@@ -20,30 +25,64 @@ export function owners({ assignment, width, partitions, nodes }) {
       paths[owner] += `M${from}${[middle, to].map((end) => `A${radius} ${radius} 0 0 1 ${end}`).join("")}`;
     }
   }
-  const colour = (number) => `hsl(${Math.round((360 * number) / nodes.length + 190)} 50% ${number % 2 ? 62 : 44}%)`;
+  const sites = sitesOf(cluster);
+  const down = { name: "Nodes that are down", nodes: nodesOf(sites).filter(({ isDown }) => isDown) };
+  const groups = [...sites, down].filter((one) => one.name && one.nodes.length);
+  const chosen = groups.find(({ name }) => name === state.group);
   const shown = arcs < partitions ? `${arcs} of ${partitions} partitions` : counted(partitions, "partition");
+  const label = described(`The owners of ${shown}`, sites);
   return [
     h(
       "svg",
-      { class: "owners", viewBox: "-150 -150 300 300", role: "img", "aria-label": "The owners of the partitions" },
-      nodes.map(({ node }, number) =>
-        h("path", { d: paths[number], stroke: colour(number), "stroke-width": step - 2 }, h("title", {}, node)),
+      { class: "owners", viewBox: "-150 -150 300 300", role: "img", "aria-label": label },
+      h(
+        "pattern",
+        { id: "hatching", width: 3, height: 3, patternUnits: "userSpaceOnUse", patternTransform: "rotate(45)" },
+        h("rect", { width: 1, height: 3 }),
+      ),
+      nodesOf(sites).map((one) =>
+        h(
+          "g",
+          { class: chosen && !chosen.nodes.includes(one) ? "faded" : null },
+          h("title", {}, one.title),
+          band(one, paths[one.number], step - 2),
+        ),
       ),
       h("text", { y: -8 }, shown),
       h("text", { y: 8 }, "first replica outermost"),
+      downCount(sites, 28),
     ),
-    h(
-      "ul",
-      { class: "legend" },
-      nodes.map(({ node }, number) =>
-        h("li", {}, h("svg", { viewBox: "0 0 1 1" }, h("rect", { width: 1, height: 1, fill: colour(number) })), node),
-      ),
-    ),
+    legend("Legend of the partitions", sites, (one) => band(one, "M-7 0H7", 14)),
+    down.nodes.length > 0 && h("p", { class: "note" }, "Hatched replicas are on a node that is down."),
+    groups.length > 0 && highlight(cluster, groups, chosen),
   ];
 }
 
-/** The point at a share of the circle, clockwise from the top. */
-function point(share, radius) {
-  const angle = 2 * Math.PI * share;
-  return `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;
+/** A node's replicas. If it is down they are hatched, and a thin line keeps the colour of the node. */
+const band = ({ colour, isDown }, d, width) => [
+  isDown && h("path", { class: "down", d, stroke: "url(#hatching)", "stroke-width": width }),
+  h("path", { d, stroke: colour, "stroke-width": isDown ? width / 5 : width }),
+];
+
+/** Fades all nodes outside a group, so that it stands out in a dense ring and without its colours. */
+function highlight(cluster, groups, chosen) {
+  const choose = (event) => {
+    state.group = event.target.value;
+    cluster.draw();
+  };
+  return h(
+    "div",
+    { class: "row" },
+    h(
+      "label",
+      {},
+      "Highlight",
+      h(
+        "select",
+        { name: "highlight", onchange: choose },
+        h("option", { value: "" }, "All nodes"),
+        groups.map((one) => h("option", { key: one.name, selected: one === chosen }, one.name)),
+      ),
+    ),
+  );
 }

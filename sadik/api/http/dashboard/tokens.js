@@ -1,12 +1,16 @@
 // The ring of the placement `tokens`: all tokens, with those of one node marked.
+// Each site has a track of its own, and the tokens of a node that is down have crosses.
 
 import { h } from "./elements.js";
 import { read } from "./node.js";
+import { described, downCount, legend, nodesOf, point, sitesOf } from "./rings.js";
 import { counted } from "./units.js";
 import { worker } from "./work.js";
 
 /** Tokens that are nearer than one of these steps share a line. */
 const STEPS = 1024;
+/** The chosen node's tokens are outside this circle, and the tracks are inside. */
+const RADIUS = 125;
 const state = { version: null, steps: null, node: "", failure: "", busy: false };
 const work = worker(state);
 
@@ -20,8 +24,12 @@ export function ring(cluster) {
   if (state.failure) return h("p", { class: "error", role: "alert" }, state.failure);
   if (!state.steps) return null;
   const chosen = layout.nodes.find((one) => one.node === state.node) ?? layout.nodes[0];
-  const all = new Set([...state.steps.values()].flatMap((steps) => [...steps]));
+  const sites = sitesOf(cluster);
+  const home = sites.find(({ nodes }) => nodes.some(({ node }) => node === chosen.node));
+  const { isDown } = home.nodes.find(({ node }) => node === chosen.node);
+  const depth = Math.min(18, 54 / sites.length);
   const title = `${counted(chosen.tokens, "token")} of ${chosen.node}`;
+  const label = described(`The ring with ${title}`, sites);
   const choose = (event) => {
     state.node = event.target.value;
     cluster.draw();
@@ -29,11 +37,23 @@ export function ring(cluster) {
   return [
     h(
       "svg",
-      { class: "tokens", viewBox: "-150 -150 300 300", role: "img", "aria-label": `The ring with ${title}` },
-      h("circle", { r: 125 }),
-      h("path", { class: "others", d: lines(all, 117, 125) }),
-      h("path", { d: lines(state.steps.get(chosen.node) ?? [], 125, 145) }),
+      { class: "tokens", viewBox: "-150 -150 300 300", role: "img", "aria-label": label },
+      sites.map((site, place) => track(site, RADIUS - place * depth, depth)),
+      h("path", {
+        class: isDown ? "chosen absent" : "chosen",
+        stroke: home.colour,
+        d: lines(stepsAt([chosen]), RADIUS, RADIUS + 20),
+      }),
       h("text", {}, title),
+      downCount(sites, 20),
+    ),
+    legend("Legend of the tokens", sites, symbol, (place) => h("span", { class: "note" }, ` track ${place + 1}`)),
+    h(
+      "p",
+      { class: "note" },
+      `The long lines are the tokens of ${chosen.node}${isDown ? ", dashed because it is down" : ""}.`,
+      sites.length > 1 && " Each site has a track, and track 1 is outermost.",
+      nodesOf(sites).some((one) => one.isDown) && " Crosses mark the tokens of a node that is down.",
     ),
     h(
       "div",
@@ -52,6 +72,26 @@ export function ring(cluster) {
   ];
 }
 
+/** A site's tokens: a short line for each, which ends in a cross if its node is down. */
+function track({ name, nodes, colour }, radius, depth) {
+  const down = stepsAt(nodes.filter(({ isDown }) => isDown));
+  const crosses = down.map((step) => cross(point(step / STEPS, radius - 0.6 * depth), depth / 7));
+  return h(
+    "g",
+    { stroke: colour },
+    name && h("title", {}, name),
+    h("circle", { r: radius }),
+    h("path", { class: "others", d: lines(stepsAt(nodes), radius - depth / 2, radius) }),
+    down.length > 0 && h("path", { class: "down", d: crosses.join("") }),
+  );
+}
+
+const symbol = ({ isDown }, { colour }) =>
+  h("path", isDown ? { class: "cross", d: cross("0 0", 5) } : { class: "line", stroke: colour, d: "M0 -7V7" });
+
+/** The steps at which any of these nodes has a token. A new node has none until the tokens are read again. */
+const stepsAt = (nodes) => [...new Set(nodes.flatMap(({ node }) => [...(state.steps.get(node) ?? [])]))];
+
 /** For each node the steps of the ring at which it has a token. */
 function stepsOf({ nodes, tokens, owners }) {
   const [places, numbers] = [tokens, owners].map(
@@ -66,10 +106,11 @@ function stepsOf({ nodes, tokens, owners }) {
 }
 
 /** A line from one radius to another for each step, clockwise from the top. */
-function lines(steps, from, to) {
-  const point = (step, radius) => {
-    const angle = (2 * Math.PI * step) / STEPS;
-    return `${(radius * Math.sin(angle)).toFixed(1)} ${(-radius * Math.cos(angle)).toFixed(1)}`;
-  };
-  return [...steps].map((step) => `M${point(step, from)}L${point(step, to)}`).join("");
+const lines = (steps, from, to) =>
+  steps.map((step) => `M${point(step / STEPS, from)}L${point(step / STEPS, to)}`).join("");
+
+/** A diagonal cross that reaches `arm` to each side of its centre. */
+function cross(centre, arm) {
+  const [half, whole] = [arm, 2 * arm].map((length) => length.toFixed(1));
+  return `M${centre}m-${half} -${half}l${whole} ${whole}m0 -${whole}l-${whole} ${whole}`;
 }
