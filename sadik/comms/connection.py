@@ -9,7 +9,7 @@ from typing import Final, cast
 
 from sadik.comms.link import Link
 from sadik.env.sockets import UrgentSockets, tune_for_links
-from sadik.env.tls import TlsError
+from sadik.env.tls import TlsError, TlsStream
 
 HIGH_WATER_BYTES: Final = 256 * 1024
 """With more unsent bytes than this, every message is checked against the queue's limit."""
@@ -24,13 +24,7 @@ class PeerConnection(asyncio.BaseProtocol):
         attach: Gives the link of this connection once the connection is open; None if the connection is no
             longer wanted.
         urgent: Watches the socket for input while the connection is open.
-
-    Attributes:
-        data_received: The ``receive`` method of the link's stream. The event loop calls it directly, which
-            saves one Python call a packet.
     """
-
-    __slots__ = ("_attach", "_descriptor", "_link", "_timeout_ms", "_transport", "_urgent", "data_received")
 
     def __init__(
         self,
@@ -43,7 +37,6 @@ class PeerConnection(asyncio.BaseProtocol):
         self._attach = attach
         self._timeout_ms = timeout_ms
         self._link: Link | None = None
-        self.data_received: Callable[[bytes], None] = _ignore
         self._transport: asyncio.Transport = cast("asyncio.Transport", None)
 
     # Events of the event loop.
@@ -57,12 +50,22 @@ class PeerConnection(asyncio.BaseProtocol):
                 self._descriptor = stream.fileno()
                 self._urgent.add(self._descriptor)
         self._link = self._attach(self)
+        if self._link is None:
+            return
+        is_plain = f"{type(transport).__module__}.{type(transport).__name__}" in PLAIN_TRANSPORTS
+        if is_plain and stream:
+            self._link.use_socket(stream.fileno(), transport.is_closing)
+        # Calling the link directly saves one Python call per packet.
+        self.data_received = self._link.stream.receive  # type: ignore[method-assign]
+        # These streams look the method up only in ``set_protocol``. If a transport has put its own protocol
+        # in between, that call would remove it.
+        if (is_plain or isinstance(transport, TlsStream)) and transport.get_protocol() is self:
+            transport.set_protocol(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass on bytes from a caller that looked this method up before the link existed."""
         if self._link is not None:
-            self.data_received = self._link.stream.receive
-            # uvloop looks the method up here, and never again.
-            self._transport.set_protocol(self)
-            if f"{type(transport).__module__}.{type(transport).__name__}" in PLAIN_TRANSPORTS and stream:
-                self._link.use_socket(stream.fileno(), transport.is_closing)
+            self._link.stream.receive(data)
 
     def on_secured(self) -> None:
         """The TLS handshake is done, and that of the link begins."""
@@ -116,7 +119,3 @@ class PeerConnection(asyncio.BaseProtocol):
             return f"{address[0]}:{address[1]}"
         # The side that dials a Unix socket has no name.
         return str(address or ("a closed connection" if self._transport.is_closing() else "a local process"))
-
-
-def _ignore(data: bytes) -> None:
-    """Drop bytes of a connection that has no link."""

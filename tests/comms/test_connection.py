@@ -6,6 +6,7 @@ import asyncio
 import random
 import socket
 import struct
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -149,3 +150,74 @@ def test_bytes_keep_their_order_when_the_socket_is_full_at_times() -> None:
     near, far = socket.socketpair()
     with near, far, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(run(near, far))
+
+
+class Wrapper:
+    """Delegates everything to a protocol or a stream."""
+
+    def __init__(self, inner: object) -> None:
+        self.inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.inner, name)
+
+
+class StreamWrapping(Wrapper):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.inner.connection_made(Wrapper(transport))
+
+
+class Decoding(Wrapper):
+    def data_received(self, data: bytes) -> None:
+        self.inner.data_received(data.upper())
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+@pytest.mark.parametrize(
+    ("wrap", "expected"),
+    [
+        (Decoding, b"FRAME"),
+        (lambda wire: Decoding(StreamWrapping(wire)), b"FRAME"),
+        (StreamWrapping, b"frame"),
+    ],
+)
+def test_received_bytes_pass_through_the_wrappers_of_a_transport(new_loop, wrap, expected) -> None:
+    """``set_protocol`` would remove a wrapper from the socket. uvloop caches ``data_received``."""
+
+    async def run(near, far) -> bytes:
+        loop, link = asyncio.get_running_loop(), Mock()
+        received = loop.create_future()
+        link.stream.receive = received.set_result
+        transport, _ = await loop.create_unix_connection(
+            lambda: wrap(PeerConnection(lambda _: link, timeout_ms=1000)), sock=near
+        )
+        far.sendall(b"frame")
+        try:
+            return await asyncio.wait_for(received, 20)
+        finally:
+            transport.abort()
+
+    near, far = socket.socketpair()
+    with near, far, asyncio.Runner(loop_factory=new_loop) as runner:
+        assert runner.run(run(near, far)) == expected
+
+
+def test_event_loop_calls_the_link_of_a_plain_stream_directly() -> None:
+    """A method in between would cost a Python call per packet."""
+
+    async def run(near, far) -> str:
+        loop, link = asyncio.get_running_loop(), Mock()
+        caller = loop.create_future()
+        link.stream.receive = lambda _: caller.set_result(sys._getframe(1).f_code.co_name)
+        transport, _ = await loop.create_unix_connection(
+            lambda: PeerConnection(lambda _: link, timeout_ms=1000), sock=near
+        )
+        far.sendall(b"frame")
+        try:
+            return await asyncio.wait_for(caller, 20)
+        finally:
+            transport.abort()
+
+    near, far = socket.socketpair()
+    with near, far:
+        assert uvloop.run(run(near, far)) != "data_received"
