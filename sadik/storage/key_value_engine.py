@@ -1,6 +1,6 @@
 """The base class of engines over an ordered store of bytes, such as SQLite or LMDB.
 
-A subclass gives six methods. This class adds the lock, checksums, counts, the index of each space, and the
+A subclass gives six methods. ``Tables`` adds the lock, checksums, counts, the index of each space, and the
 handling of a full or failed disk. The first byte of a key names one of five tables:
 
 * ``r``, digest: CRC-32, space, flags, length of the name, name, value.
@@ -17,7 +17,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from typing import Final, Self
@@ -26,11 +26,18 @@ from zlib import crc32
 from sadik.env.files import Files, Lock
 from sadik.errors import CorruptRecord, SadikError, StorageError, StorageFailed, StorageFull, WrongFormat
 from sadik.kernels import segment
-from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics, SyncRequest
+from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics
 from sadik.storage.installed import EngineSetup
 from sadik.storage.log_directory import lock_directory, sync_way_to
 from sadik.storage.log_files import NO_ROOM
-from sadik.storage.record_engine import SYSTEM_NAME_BYTES_MAX, Record, RecordEngine, Unreadable, footprint
+from sadik.storage.record_engine import (
+    SYSTEM_NAME_BYTES_MAX,
+    Record,
+    RecordEngine,
+    RecordStore,
+    Unreadable,
+    footprint,
+)
 from sadik.storage.spaces import Footprint, SpaceCount, Spaces
 
 FORMAT_VERSION: Final = 2
@@ -54,21 +61,19 @@ _MARGIN_BYTES: Final = 1 << 20
 _DISK_FULL_TEXTS: Final = tuple(os.strerror(code) for code in NO_ROOM)
 
 
-class KeyValueEngine(RecordEngine):
+class KeyValueEngine(RecordEngine, ABC):
     """A storage engine made of ``connect``, ``read``, ``walk``, ``write``, ``flush`` and ``disconnect``.
 
     Keys have 2 to 256 bytes, and are ordered as Python orders bytes. A value may be empty. The methods may
     raise any exception. Only ``flush`` is called on another thread.
+
+    A subclass may use any private name. The inherited public names are reserved.
     """
 
-    _name: str
-    _directory: str
-    _files: Files
-    _lock: Lock
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._corrupt: dict[bytes, int] = {}
+    def __init__(self, tables: Tables | None = None) -> None:
+        """Make an engine that is not open yet. Only Sadik's own engines pass ``tables``."""
+        self.__tables = tables or Tables(self)
+        super().__init__(self.__tables)
 
     # A subclass implements these six methods.
 
@@ -103,8 +108,6 @@ class KeyValueEngine(RecordEngine):
     def disconnect(self) -> None:
         """Close the store."""
 
-    # The rest of the engine's interface is built on them.
-
     @classmethod
     def open_for(cls, setup: EngineSetup) -> Self:
         """Open or create the engine in a directory, which stays locked until ``close``.
@@ -114,24 +117,47 @@ class KeyValueEngine(RecordEngine):
             WrongFormat: It has a newer format; nothing was changed.
             StorageError: The store cannot be opened.
         """
-        return cls()._open(setup)
+        engine = cls()
+        if not hasattr(engine, "change_watchers"):
+            # The constructor of the subclass has not called this one.
+            KeyValueEngine.__init__(engine)
+        engine.__tables.open(setup)
+        return engine
 
-    def _open(self, setup: EngineSetup) -> Self:
+
+class Tables(RecordStore):
+    """Keeps records in the five tables, through the six methods of an engine.
+
+    It is an object of its own, so that none of its names can collide with those of a user's engine.
+    """
+
+    _name: str
+    _directory: str
+    _files: Files
+    _lock: Lock
+
+    def __init__(self, engine: KeyValueEngine, *, needs_flush: bool = True) -> None:
+        super().__init__(needs_flush=needs_flush)
+        self._engine = engine
+        self._corrupt: dict[bytes, int] = {}
+
+    def open(self, setup: EngineSetup) -> None:
+        """Lock the directory and connect the engine. Raises as ``KeyValueEngine.open_for``."""
         self._name, self._files = setup.name, setup.files
         self._directory = directory = os.path.abspath(setup.directory)
         self._lock = lock_directory(self._files, directory)
         with ExitStack() as undo:
             undo.callback(self._lock.release)
             try:
-                self.connect(directory)
-                undo.callback(self.disconnect)
+                self._engine.connect(directory)
+                undo.callback(self._engine.disconnect)
                 self._check_format()
                 rows = self._table(COUNTS)
-                self._spaces = Spaces(
+                self.spaces = Spaces(
                     {_SPACE.unpack(key)[0]: SpaceCount(*_COUNT.unpack(row)) for key, row in rows}
                 )
                 # The last process may have died before a sync, and what can be read counts as durable.
-                self.flush()
+                self._engine.flush()
                 self._files.sync_directory(directory)
                 sync_way_to(self._files, directory)
             except SadikError:
@@ -139,20 +165,12 @@ class KeyValueEngine(RecordEngine):
             except Exception as error:
                 raise StorageError(f"cannot open {directory}: {self._error_text(error)}") from error
             undo.pop_all()
-        return self
-
-    def sync_begin(self) -> SyncRequest | None:
-        self._check_open()
-        if self.durable_ticket >= self._ticket or self._failure is not None:
-            return None
-        return SyncRequest(self._ticket, self._flush)
 
     def has_room(self) -> bool:
         return not self._is_full(0)
 
     def statistics(self) -> Statistics:
-        self._check_open()
-        live = self._spaces.total(garbage=False)
+        live = self.spaces.total(garbage=False)
         return Statistics(
             engine=self._name,
             keys=live.keys,
@@ -163,7 +181,7 @@ class KeyValueEngine(RecordEngine):
             corrupt_records=len(self._corrupt),
             corrupt_bytes=sum(self._corrupt.values()),
             quarantined_segments=0,
-            writable=self._failure is None,
+            writable=self.failure is None,
             details={},
         )
 
@@ -177,14 +195,14 @@ class KeyValueEngine(RecordEngine):
                     size += os.path.getsize(f"{directory}/{name}")
         return size
 
-    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+    def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         with self._record_reader() as read:
             for digest in digests:
                 yield self._fetch_one(read, digest)
 
     def _record_reader(self) -> AbstractContextManager[RecordReader]:
         """Gives a function that reads records by digest. Nothing is written while it is in use."""
-        return nullcontext(lambda digest: self.read(RECORDS + digest))
+        return nullcontext(lambda digest: self._engine.read(RECORDS + digest))
 
     def _fetch_one(self, read: RecordReader, digest: bytes) -> Record | Unreadable | None:
         try:
@@ -193,17 +211,17 @@ class KeyValueEngine(RecordEngine):
             return self._note_unreadable(digest, 0, self._error_text(error))
         return None if raw is None else self._decode(digest, raw)
 
-    def _apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
-        self._apply_step(changes, ())
+    def apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+        self.apply_step(changes, ())
 
-    def _apply_system(self, name: bytes, value: bytes) -> None:
-        self._apply_step((), [(name, value)])
+    def apply_system(self, name: bytes, value: bytes) -> None:
+        self.apply_step((), [(name, value)])
 
-    def _apply_step(
+    def apply_step(
         self, changes: Sequence[tuple[bytes, Record | None]], system: Sequence[tuple[bytes, bytes]]
     ) -> None:
         rows = {SYSTEM + name: value or None for name, value in system}
-        draft = self._spaces.draft()
+        draft = self.spaces.draft()
         latest = dict(changes)
         with self._record_reader() as read:
             footprints = [_footprint_of(read, digest) for digest in latest]
@@ -217,17 +235,17 @@ class KeyValueEngine(RecordEngine):
                 draft.add(footprint(record))
                 if before is None or record.space != before.space:
                     rows[MEMBERS + _SPACE.pack(record.space) + digest] = b""
-        for space, count in draft.changed(self._spaces):
+        for space, count in draft.changed(self.spaces):
             # A damaged header may name a space that has not counted the record.
             rows[COUNTS + _SPACE.pack(space)] = _COUNT.pack(*(max(0, number) for number in count))
         self._commit(rows)
-        self._spaces = draft
+        self.spaces = draft
         for digest, _ in changes:
             self._corrupt.pop(digest, None)
 
     def _commit(self, rows: Mapping[bytes, bytes | None]) -> None:
         try:
-            self.write(rows)
+            self._engine.write(rows)
         except StorageFull:
             raise
         except Exception as error:
@@ -235,18 +253,18 @@ class KeyValueEngine(RecordEngine):
             size = sum(len(value) for value in rows.values() if value)
             if any(words in str(error) for words in _DISK_FULL_TEXTS) or self._is_full(size):
                 raise StorageFull(f"no room to write: {self._error_text(error)}") from error
-            self._failure = self._error_text(error)
-            raise StorageFailed(f"write failed: {self._failure}", maybe_applied=True) from error
+            self.failure = self._error_text(error)
+            raise StorageFailed(f"write failed: {self.failure}", maybe_applied=True) from error
 
-    def _walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
+    def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         entries: list[Entry] = []
         prefix = MEMBERS + _SPACE.pack(space) if space else RECORDS
         if after >= stop:
             return entries
         try:
-            for key, raw in self.walk(prefix + after + b"\0", prefix + stop):
+            for key, raw in self._engine.walk(prefix + after + b"\0", prefix + stop):
                 digest = key[len(prefix) :]
-                record = next(self._fetch([digest])) if space else self._decode(digest, raw)
+                record = next(self.fetch([digest])) if space else self._decode(digest, raw)
                 if isinstance(record, Record):
                     entries.append(Entry(digest, *record))
                     bytes_max -= len(record.value)
@@ -258,26 +276,26 @@ class KeyValueEngine(RecordEngine):
             raise CorruptRecord(f"{self._directory} cannot be scanned: {self._error_text(error)}") from error
         return entries
 
-    def _system(self) -> list[tuple[bytes, bytes]]:
+    def system(self) -> list[tuple[bytes, bytes]]:
         try:
             return self._table(SYSTEM)
         except Exception as error:
             raise CorruptRecord(f"the system values cannot be read: {self._error_text(error)}") from error
 
-    def _release(self) -> None:
+    def release(self) -> None:
         try:
-            self.disconnect()
+            self._engine.disconnect()
         except Exception as error:
             raise StorageFailed(f"cannot close {self._directory}: {self._error_text(error)}") from error
         finally:
             self._lock.release()
 
     def _table(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
-        return [(key[1:], value) for key, value in self.walk(prefix + b"\0", prefix + _TABLE_END)]
+        return [(key[1:], value) for key, value in self._engine.walk(prefix + b"\0", prefix + _TABLE_END)]
 
     def _members(self) -> Iterator[bytes]:
         """Compute the keys of the table ``MEMBERS`` from the records."""
-        for key, raw in self.walk(RECORDS + b"\0", RECORDS + _TABLE_END):
+        for key, raw in self._engine.walk(RECORDS + b"\0", RECORDS + _TABLE_END):
             yield MEMBERS + _SPACE.pack(_stored_footprint(raw).space) + key[1:]
 
     def _check_format(self) -> None:
@@ -286,7 +304,7 @@ class KeyValueEngine(RecordEngine):
 
     def _stored_version(self) -> int:
         """The version of the layout; 0 for a new store. Raises WrongFormat."""
-        version = self.read(_FORMAT_KEY)
+        version = self._engine.read(_FORMAT_KEY)
         if version is None:
             return 0
         if not version.isdigit() or int(version) > FORMAT_VERSION:
@@ -296,9 +314,9 @@ class KeyValueEngine(RecordEngine):
             )
         return int(version)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         try:
-            self.flush()
+            self._engine.flush()
         except OSError:
             raise
         except Exception as error:
@@ -326,7 +344,7 @@ class KeyValueEngine(RecordEngine):
     def _note_unreadable(self, digest: bytes, size: int, reason: str) -> Unreadable:
         if digest not in self._corrupt:
             self._corrupt[digest] = size
-            self._losses += 1
+            self.losses += 1
         return Unreadable(reason)
 
 

@@ -30,6 +30,7 @@ from sadik.storage.key_value_engine import (
     SYSTEM,
     KeyValueEngine,
     RecordReader,
+    Tables,
 )
 from sadik.storage.key_value_engine import FORMAT_VERSION as FORMAT_VERSION
 
@@ -55,7 +56,8 @@ class LmdbEngine(KeyValueEngine):
         map_bytes_max: int = MAP_BYTES_MAX,
     ) -> None:
         """Keep the options, which ``open`` describes. The database is not opened yet."""
-        super().__init__()
+        self._tables = _LmdbTables(self, needs_flush=not sync_commits)
+        super().__init__(self._tables)
         self._lmdb = _import_lmdb()
         self._sync_commits = sync_commits
         self._map_bytes = map_bytes_first
@@ -88,7 +90,8 @@ class LmdbEngine(KeyValueEngine):
             StorageError: The ``lmdb`` package is missing, or it cannot open the directory.
         """
         engine = cls(sync_commits=sync_commits, map_bytes_first=map_bytes_first, map_bytes_max=map_bytes_max)
-        return engine._open(EngineSetup("lmdb", os.fsdecode(directory), files or SystemFiles()))
+        engine._tables.open(EngineSetup("lmdb", os.fsdecode(directory), files or SystemFiles()))
+        return engine
 
     def connect(self, directory: str) -> None:
         try:
@@ -134,45 +137,9 @@ class LmdbEngine(KeyValueEngine):
     def disconnect(self) -> None:
         self._environment.close()
 
-    @property
-    def durable_ticket(self) -> int:
-        return self._ticket if self._sync_commits else self._durable
-
     def statistics(self) -> Statistics:
         found = super().statistics()
         return replace(found, details={"map_bytes": self._map_bytes, "sync_commits": int(self._sync_commits)})
-
-    @contextmanager
-    def _record_reader(self) -> Iterator[RecordReader]:
-        # One transaction for a batch is faster than one for each key.
-        with self._environment.begin(self._databases[RECORDS]) as transaction:
-            yield transaction.get
-
-    def _stored_bytes(self) -> int:
-        return int((self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"])
-
-    def _check_format(self) -> None:
-        """Check the format, and only then open the databases, because opening them writes."""
-        environment = self._environment
-        self._databases[FACTS] = environment.open_db()
-        if not self._stored_version() and environment.stat()["entries"]:
-            raise WrongFormat(f"{self._directory} holds another program's LMDB database")
-        is_indexed = self.read(FACTS + _INDEXED_KEY) == _encode_transaction_id(
-            environment.info()["last_txnid"]
-        )
-        if self._stored_version() != FORMAT_VERSION:
-            # ``write`` would mark the table of members as up to date.
-            with environment.begin(write=True) as transaction:
-                transaction.put(b"format", b"%d" % FORMAT_VERSION)
-        self._databases |= {table: environment.open_db(name) for table, name in _DATABASES.items()}
-        if not is_indexed:
-            self._transact(self._rebuild_members)
-
-    def _rebuild_members(self, transaction: Any) -> None:
-        """Rebuild the table that lists the digests of each space. This reads all records."""
-        transaction.drop(self._databases[MEMBERS], delete=False)
-        for key in self._members():
-            transaction.put(key[1:], b"", db=self._databases[MEMBERS])
 
     def _transact(self, change: Callable[[Any], None]) -> None:
         """Run ``change`` in a write transaction. If the map is full, grow it and try again."""
@@ -192,6 +159,45 @@ class LmdbEngine(KeyValueEngine):
         self._map_bytes = min(2 * self._map_bytes, self._map_bytes_max)
         with self._map_lock:
             self._environment.set_mapsize(self._map_bytes)
+
+
+class _LmdbTables(Tables):
+    """The tables as databases of LMDB."""
+
+    _engine: LmdbEngine
+
+    @contextmanager
+    def _record_reader(self) -> Iterator[RecordReader]:
+        # One transaction for a batch is faster than one for each key.
+        with self._engine._environment.begin(self._engine._databases[RECORDS]) as transaction:
+            yield transaction.get
+
+    def _stored_bytes(self) -> int:
+        environment = self._engine._environment
+        return int((environment.info()["last_pgno"] + 1) * environment.stat()["psize"])
+
+    def _check_format(self) -> None:
+        """Check the format, and only then open the databases, because opening them writes."""
+        environment, databases = self._engine._environment, self._engine._databases
+        databases[FACTS] = environment.open_db()
+        if not self._stored_version() and environment.stat()["entries"]:
+            raise WrongFormat(f"{self._directory} holds another program's LMDB database")
+        is_indexed = self._engine.read(FACTS + _INDEXED_KEY) == _encode_transaction_id(
+            environment.info()["last_txnid"]
+        )
+        if self._stored_version() != FORMAT_VERSION:
+            # ``write`` would mark the table of members as up to date.
+            with environment.begin(write=True) as transaction:
+                transaction.put(b"format", b"%d" % FORMAT_VERSION)
+        databases |= {table: environment.open_db(name) for table, name in _DATABASES.items()}
+        if not is_indexed:
+            self._engine._transact(self._rebuild_members)
+
+    def _rebuild_members(self, transaction: Any) -> None:
+        """Rebuild the table that lists the digests of each space. This reads all records."""
+        transaction.drop(self._engine._databases[MEMBERS], delete=False)
+        for key in self._members():
+            transaction.put(key[1:], b"", db=self._engine._databases[MEMBERS])
 
 
 def _encode_transaction_id(transaction: int) -> bytes:

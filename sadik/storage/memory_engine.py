@@ -6,9 +6,9 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics, SyncRequest
+from sadik.storage.engine import DIGEST_BYTES, Entry, Statistics
 from sadik.storage.installed import EngineSetup
-from sadik.storage.record_engine import Record, RecordEngine, footprint
+from sadik.storage.record_engine import Record, RecordEngine, RecordStore, footprint
 
 
 class MemoryEngine(RecordEngine):
@@ -17,29 +17,27 @@ class MemoryEngine(RecordEngine):
     Cost: as a dict; a scan after writes first merges the new keys into the order, O(keys).
     """
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._records: dict[bytes, Record] = {}
-        self._system_table: dict[bytes, bytes] = {}
-        self._digests_by_space: defaultdict[int, _SortedDigests] = defaultdict(_SortedDigests)
-        """The sorted digests of each space. Space 0 belongs to no bucket, and lists all digests."""
+    def __init__(self, store: MemoryStore | None = None) -> None:
+        super().__init__(store or MemoryStore())
 
     @classmethod
     def open_for(cls, setup: EngineSetup) -> MemoryEngine:
         """An empty engine for a node."""
         return cls()
 
-    @property
-    def durable_ticket(self) -> int:
-        return self._ticket
 
-    def sync_begin(self) -> SyncRequest | None:
-        self._check_open()
-        return None
+class MemoryStore(RecordStore):
+    """The records of a ``MemoryEngine``."""
+
+    def __init__(self) -> None:
+        super().__init__(needs_flush=False)
+        self._records: dict[bytes, Record] = {}
+        self._system_table: dict[bytes, bytes] = {}
+        self._digests_by_space: defaultdict[int, _SortedDigests] = defaultdict(_SortedDigests)
+        """The sorted digests of each space. Space 0 belongs to no bucket, and lists all digests."""
 
     def statistics(self) -> Statistics:
-        self._check_open()
-        stored, live = self._spaces.total(garbage=True), self._spaces.total(garbage=False)
+        stored, live = self.spaces.total(garbage=True), self.spaces.total(garbage=False)
         return Statistics(
             engine="memory",
             keys=live.keys,
@@ -54,16 +52,16 @@ class MemoryEngine(RecordEngine):
             details={"system_values": len(self._system_table)},
         )
 
-    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | None]:
+    def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | None]:
         return map(self._records.get, digests)
 
-    def _apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+    def apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
         for digest, record in changes:
             old = self._records.pop(digest, None)
             if old is not None:
-                self._spaces.drop(footprint(old))
+                self.spaces.drop(footprint(old))
             if record is not None:
-                self._spaces.add(footprint(record))
+                self.spaces.add(footprint(record))
                 self._records[digest] = record
             before = {0, old.space} if old is not None else set()
             now = {0, record.space} if record is not None else set()
@@ -72,7 +70,7 @@ class MemoryEngine(RecordEngine):
             for space in before - now:
                 self._digests_by_space[space].drop(digest)
 
-    def _walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
+    def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         entries = []
         taken = 0
         for digest in self._digests_by_space[space].between(after, stop, count):
@@ -83,16 +81,19 @@ class MemoryEngine(RecordEngine):
                 break
         return entries
 
-    def _apply_system(self, name: bytes, value: bytes) -> None:
+    def apply_system(self, name: bytes, value: bytes) -> None:
         if value:
             self._system_table[name] = value
         else:
             self._system_table.pop(name, None)
 
-    def _system(self) -> list[tuple[bytes, bytes]]:
+    def system(self) -> list[tuple[bytes, bytes]]:
         return sorted(self._system_table.items())
 
-    def _release(self) -> None:
+    def flush(self) -> None:
+        """Do nothing, because there is no disk."""
+
+    def release(self) -> None:
         self._records.clear()
         self._system_table.clear()
         self._digests_by_space.clear()

@@ -1,7 +1,8 @@
 """The base class of all engines but the log. It handles batches, tickets, counts and failures.
 
 ``RecordEngine`` turns the contract of ``engine.py`` into a few operations on records: fetch them, apply
-changes, and walk in order. ``MemoryEngine`` keeps the records as objects, and ``KeyValueEngine`` as bytes.
+changes, and walk in order. A ``RecordStore`` performs them: on objects for ``MemoryEngine``, and on bytes for
+``KeyValueEngine``.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Record(NamedTuple):
 
 
 class Unreadable(NamedTuple):
-    """The result of ``_fetch`` for a record that cannot be read."""
+    """The result of ``RecordStore.fetch`` for a record that cannot be read."""
 
     reason: str
 
@@ -60,35 +61,28 @@ def footprint(record: Record) -> Footprint:
     return Footprint(record.space, bool(record.flags & segment.FLAG_DEAD), record.size)
 
 
-class RecordEngine(ABC):
-    """Implements ``Engine`` by a few abstract methods that fetch, change and walk records.
+class RecordStore(ABC):
+    """The records of a ``RecordEngine``.
 
     Attributes:
-        change_watchers: Each is called with the digests that a write is about to change.
-        _spaces: The counts of each space. ``_apply`` updates them once its changes are stored.
-        _failure: Why writes are refused, or None.
+        spaces: The counts of each space. ``apply`` updates them once its changes are stored.
+        failure: Why writes are refused, or None.
+        losses: How often a record was found unreadable.
+        needs_flush: False if ``flush`` would make no change more durable.
     """
 
-    def __init__(self) -> None:
-        self.change_watchers: list[Callable[[Sequence[bytes]], None]] = []
-        self._spaces = Spaces()
-        self._ticket = 0
-        self._durable = 0
-        self._failure: str | None = None
-        self._closed = False
-        self._losses = 0
-        self._sweep_from = b""
-        self._sweep_found = False
-        self._sweep_over = True
-
-    # A subclass implements these methods.
+    def __init__(self, *, needs_flush: bool) -> None:
+        self.spaces = Spaces()
+        self.failure: str | None = None
+        self.losses = 0
+        self.needs_flush = needs_flush
 
     @abstractmethod
-    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+    def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         """The record of each digest, as of one moment."""
 
     @abstractmethod
-    def _apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+    def apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
         """Apply all changes in order or none, and update the counts. None as a record removes the key.
 
         Raises:
@@ -96,48 +90,70 @@ class RecordEngine(ABC):
         """
 
     @abstractmethod
-    def _walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
+    def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         """Read one page for ``scan``, which has checked that the space has records."""
 
     @abstractmethod
-    def _apply_system(self, name: bytes, value: bytes) -> None:
-        """Store a system value; empty forgets it. Raises as ``_apply``."""
+    def apply_system(self, name: bytes, value: bytes) -> None:
+        """Store a system value; empty forgets it. Raises as ``apply``."""
 
     @abstractmethod
-    def _system(self) -> list[tuple[bytes, bytes]]:
+    def system(self) -> list[tuple[bytes, bytes]]:
         """All system values, sorted by name."""
 
     @abstractmethod
-    def _release(self) -> None:
+    def release(self) -> None:
         """Give back memory, files and locks."""
 
     @abstractmethod
-    def sync_begin(self) -> SyncRequest | None: ...
+    def flush(self) -> None:
+        """Make all earlier changes durable. This may run on another thread. Raises OSError."""
 
     @abstractmethod
     def statistics(self) -> Statistics: ...
 
-    def _apply_step(
+    def apply_step(
         self, changes: Sequence[tuple[bytes, Record | None]], system: Sequence[tuple[bytes, bytes]]
     ) -> None:
-        """``_apply`` and ``_apply_system`` together. An engine that can fail between them overrides this."""
-        self._apply(changes)
+        """``apply`` and ``apply_system`` together. An engine that can fail between them overrides this."""
+        self.apply(changes)
         for name, value in system:
-            self._apply_system(name, value)
+            self.apply_system(name, value)
 
-    # The interface of an engine is built on them.
+    def has_room(self) -> bool:
+        return True
 
-    def _fetch_live(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+
+class RecordEngine:
+    """Implements ``Engine`` on a ``RecordStore``.
+
+    All private names are mangled, because users' engines inherit from this class and choose their own.
+
+    Attributes:
+        change_watchers: Each is called with the digests that a write is about to change.
+    """
+
+    def __init__(self, store: RecordStore) -> None:
+        self.change_watchers: list[Callable[[Sequence[bytes]], None]] = []
+        self.__store = store
+        self.__ticket = 0
+        self.__durable = 0
+        self.__closed = False
+        self.__sweep_from = b""
+        self.__sweep_found = False
+        self.__sweep_over = True
+
+    def __fetch_live(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         """Fetch records, and give None for those of retired spaces."""
-        for one in self._fetch(digests):
-            yield None if isinstance(one, Record) and self._spaces.is_garbage(one.space) else one
+        for one in self.__store.fetch(digests):
+            yield None if isinstance(one, Record) and self.__store.spaces.is_garbage(one.space) else one
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
-        self._check_open()
+        self.__check_open()
         raw = bytes(_items(digests, count, DIGEST_BYTES, "digests"))
         keys = (raw[start : start + DIGEST_BYTES] for start in range(0, len(raw), DIGEST_BYTES))
         status, data, offsets = bytearray(), bytearray(), [0]
-        for found in self._fetch_live(keys):
+        for found in self.__fetch_live(keys):
             if isinstance(found, Record):
                 if status and len(data) + len(found.value) > bytes_max:
                     break
@@ -160,14 +176,14 @@ class RecordEngine(ABC):
         spaces: Buffer,
         flags: Buffer,
     ) -> int:
-        self._check_writable()
+        self.__check_writable()
         arrays = (digests, names, name_starts, name_lengths, values, value_offsets, spaces, flags)
-        return self._write(_unpack_changes(count, *arrays))
+        return self.__write(_unpack_changes(count, *arrays))
 
     def write_step(
         self, batch: Columns | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
     ) -> int:
-        self._check_writable()
+        self.__check_writable()
         changes = []
         if batch is not None:
             changes = _unpack_changes(
@@ -176,36 +192,36 @@ class RecordEngine(ABC):
             )  # fmt: skip
         changes += [(_checked_digest(digest), None) for digest in several(removed, "digests")]
         values = [(_system_name(name), _bytes(value)) for name, value in several(system, "system values")]
-        self._notify_watchers(changes)
-        self._apply_step(changes, values)
-        return self._next_ticket()
+        self.__notify_watchers(changes)
+        self.__store.apply_step(changes, values)
+        return self.__next_ticket()
 
     def get(self, digest: Buffer) -> bytes | None:
-        self._check_open()
-        (found,) = self._fetch_live([_checked_digest(digest)])
+        self.__check_open()
+        (found,) = self.__fetch_live([_checked_digest(digest)])
         if isinstance(found, Unreadable):
             raise CorruptRecord(f"{bytes(digest).hex()}: {found.reason}")
         return None if found is None else found.value
 
     def put(self, digest: Buffer, name: Buffer, value: Buffer, space: int = 0, flags: int = 0) -> int:
-        self._check_writable()
-        return self._write(
+        self.__check_writable()
+        return self.__write(
             [(_checked_digest(digest), _checked_record(space, flags, _bytes(name), _bytes(value)))]
         )
 
     def get_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
-        self._check_open()
+        self.__check_open()
         values: list[bytes | None] = []
         keys = [_checked_digest(digest) for digest in several(digests, "digests")]
-        for digest, found in zip(keys, self._fetch_live(keys), strict=True):
+        for digest, found in zip(keys, self.__fetch_live(keys), strict=True):
             if isinstance(found, Unreadable):
                 raise CorruptRecord(f"{digest.hex()}: {found.reason}")
             values.append(None if found is None else found.value)
         return values
 
     def put_many(self, items: Sequence[tuple[bytes, bytes, bytes]], space: int = 0) -> int:
-        self._check_writable()
-        return self._write(
+        self.__check_writable()
+        return self.__write(
             [
                 (_checked_digest(digest), _checked_record(space, 0, _bytes(name), _bytes(value)))
                 for digest, name, value in several(items, "items")
@@ -216,14 +232,14 @@ class RecordEngine(ABC):
         return self.remove_many([_bytes(digest)])
 
     def remove_many(self, digests: Sequence[bytes]) -> int:
-        self._check_writable()
-        return self._write([(_checked_digest(digest), None) for digest in several(digests, "digests")])
+        self.__check_writable()
+        return self.__write([(_checked_digest(digest), None) for digest in several(digests, "digests")])
 
     def entries(self, digests: bytes, bytes_max: int = VALUE_BYTES_MAX) -> list[Entry]:
-        self._check_open()
+        self.__check_open()
         keys = [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
         found: list[Entry] = []
-        for digest, record in zip(keys, self._fetch_live(keys), strict=True):
+        for digest, record in zip(keys, self.__fetch_live(keys), strict=True):
             if bytes_max <= 0:
                 break
             if isinstance(record, Record):
@@ -235,22 +251,22 @@ class RecordEngine(ABC):
 
     def entries_with_garbage(self, digests: Sequence[bytes]) -> list[Entry]:
         """The entries of some keys as ``scan`` shows them, so also those of retired spaces."""
-        self._check_open()
+        self.__check_open()
         return [
             Entry(digest, *record) if isinstance(record, Record) else Entry(digest, 0, 0, b"", None)
-            for digest, record in zip(digests, self._fetch(digests), strict=True)
+            for digest, record in zip(digests, self.__store.fetch(digests), strict=True)
             if record is not None
         ]
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
-        self._check_open()
+        self.__check_open()
         if count < 1:
             raise InvalidRequest(f"count is {count}, must be at least 1")
-        if space and (self._spaces.is_garbage(space) or not self._spaces.has_records(space)):
+        if space and (self.__store.spaces.is_garbage(space) or not self.__store.spaces.has_records(space)):
             return []
-        return self._walk(after, stop, count, bytes_max, space)
+        return self.__store.walk(after, stop, count, bytes_max, space)
 
     def scan_packed(
         self,
@@ -265,7 +281,7 @@ class RecordEngine(ABC):
         digests, names, values = [], [], []
         entries = self.scan(after, stop, count, bytes_max)
         for last, space, flags, name, value in entries:
-            if space in without or self._spaces.is_garbage(space):
+            if space in without or self.__store.spaces.is_garbage(space):
                 continue
             if value is None:
                 unreadable += 1
@@ -291,62 +307,62 @@ class RecordEngine(ABC):
         )
 
     def count(self, space: int) -> int:
-        self._check_open()
-        return self._spaces.keys(space)
+        self.__check_open()
+        return self.__store.spaces.keys(space)
 
     def count_bytes(self, space: int) -> int:
-        self._check_open()
-        return self._spaces.bytes(space)
+        self.__check_open()
+        return self.__store.spaces.bytes(space)
 
     def spaces(self) -> list[int]:
-        self._check_open()
-        return self._spaces.known()
+        self.__check_open()
+        return self.__store.spaces.known()
 
     def declare_spaces(self, live: Sequence[int]) -> None:
-        self._check_open()
-        self._spaces.declare(live)
-        self._restart_sweep()
+        self.__check_open()
+        self.__store.spaces.declare(live)
+        self.__restart_sweep()
 
     def retire(self, space: int) -> None:
-        self._check_open()
-        self._spaces.retire(space)
-        self._restart_sweep()
+        self.__check_open()
+        self.__store.spaces.retire(space)
+        self.__restart_sweep()
 
     def retire_keys(self, space: int, digests: Sequence[bytes]) -> None:
-        self._check_writable()
+        self.__check_writable()
         keys = several(digests, "digests")
-        found = zip(keys, self._fetch(keys), strict=True)
-        self._write([(key, None) for key, one in found if isinstance(one, Record) and one.space == space])
+        found = zip(keys, self.__store.fetch(keys), strict=True)
+        self.__write([(key, None) for key, one in found if isinstance(one, Record) and one.space == space])
 
     def system_put(self, name: bytes, value: bytes) -> int:
-        self._check_writable()
-        self._apply_system(_system_name(name), _bytes(value))
-        return self._next_ticket()
+        self.__check_writable()
+        self.__store.apply_system(_system_name(name), _bytes(value))
+        return self.__next_ticket()
 
     def system_items(self) -> Iterator[tuple[bytes, bytes]]:
-        self._check_open()
-        return iter(self._system())
+        self.__check_open()
+        return iter(self.__store.system())
 
     @property
     def losses(self) -> int:
-        return self._losses
+        return self.__store.losses
 
     def is_rotten(self, digest: bytes) -> bool:
-        return isinstance(next(iter(self._fetch([digest]))), Unreadable)
+        return isinstance(next(iter(self.__store.fetch([digest]))), Unreadable)
 
     @property
     def in_doubt(self) -> bool:
         return False
 
     def accept_loss(self) -> int:
-        return self._durable
+        return self.__durable
 
     @property
     def durable_ticket(self) -> int:
-        return self._durable
+        return self.__durable if self.__store.needs_flush else self.__ticket
 
     def sync(self) -> None:
-        self._check_writable()
+        self.__check_writable()
         request = self.sync_begin()
         if request is None:
             return
@@ -357,16 +373,22 @@ class RecordEngine(ABC):
             raise StorageFailed(f"sync failed: {error}", maybe_applied=True) from error
         self.sync_done(request, None)
 
+    def sync_begin(self) -> SyncRequest | None:
+        self.__check_open()
+        if self.durable_ticket >= self.__ticket or self.__store.failure is not None:
+            return None
+        return SyncRequest(self.__ticket, self.__store.flush)
+
     def sync_done(self, request: SyncRequest, error: OSError | None) -> None:
         if error is not None:
-            self._failure = f"a sync failed: {error}"
-        elif self._failure is None:
-            self._durable = max(self._durable, request.ticket)
+            self.__store.failure = f"a sync failed: {error}"
+        elif self.__store.failure is None:
+            self.__durable = max(self.__durable, request.ticket)
 
     @property
     def refuses_writes(self) -> bool:
         """Whether a write or a sync has failed. Nothing is written any more until the next open."""
-        return self._failure is not None
+        return self.__store.failure is not None
 
     @property
     def wants_sync(self) -> bool:
@@ -377,66 +399,72 @@ class RecordEngine(ABC):
 
         A record that cannot be read is left alone, so garbage may remain.
         """
-        self._check_open()
+        self.__check_open()
         walked = 0
-        while walked < bytes_max and not self._sweep_over and self._failure is None:
-            entries = self._walk(self._sweep_from, LAST_DIGEST, _SWEEP_ENTRIES, bytes_max - walked)
+        while walked < bytes_max and not self.__sweep_over and self.__store.failure is None:
+            entries = self.__store.walk(self.__sweep_from, LAST_DIGEST, _SWEEP_ENTRIES, bytes_max - walked)
             garbage = [
                 (entry.digest, None)
                 for entry in entries
-                if entry.value is not None and self._spaces.is_garbage(entry.space)
+                if entry.value is not None and self.__store.spaces.is_garbage(entry.space)
             ]
             if garbage:
-                self._write(garbage)
-                self._sweep_found = True
+                self.__write(garbage)
+                self.__sweep_found = True
             if entries:
-                self._sweep_from = entries[-1].digest
+                self.__sweep_from = entries[-1].digest
             else:
-                self._sweep_over = not self._sweep_found
-                self._sweep_from, self._sweep_found = b"", False
+                self.__sweep_over = not self.__sweep_found
+                self.__sweep_from, self.__sweep_found = b"", False
             walked += sum(DIGEST_BYTES + len(entry.name) + len(entry.value or b"") for entry in entries)
-        return not self._sweep_over and self._failure is None
+        return not self.__sweep_over and self.__store.failure is None
+
+    def has_room(self) -> bool:
+        return self.__store.has_room()
+
+    def statistics(self) -> Statistics:
+        self.__check_open()
+        return self.__store.statistics()
 
     def close(self) -> None:
         """Sync, and release all resources even if the sync fails. A second call does nothing."""
-        if self._closed:
+        if self.__closed:
             return
         try:
-            if self._failure is None:
+            if self.__store.failure is None:
                 self.sync()
         finally:
-            self._closed = True
-            self._release()
+            self.__closed = True
+            self.__store.release()
 
-    def _restart_sweep(self) -> None:
-        self._sweep_from, self._sweep_found, self._sweep_over = b"", False, False
+    def __restart_sweep(self) -> None:
+        self.__sweep_from, self.__sweep_found, self.__sweep_over = b"", False, False
 
-    def has_room(self) -> bool:
-        return True
-
-    def _write(self, changes: Sequence[tuple[bytes, Record | None]]) -> int:
+    def __write(self, changes: Sequence[tuple[bytes, Record | None]]) -> int:
         if not changes:
-            return self._ticket
-        self._notify_watchers(changes)
-        self._apply(changes)
-        return self._next_ticket()
+            return self.__ticket
+        self.__notify_watchers(changes)
+        self.__store.apply(changes)
+        return self.__next_ticket()
 
-    def _notify_watchers(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+    def __notify_watchers(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
         for watcher in self.change_watchers:
             watcher([digest for digest, _ in changes])
 
-    def _next_ticket(self) -> int:
-        self._ticket += 1
-        return self._ticket
+    def __next_ticket(self) -> int:
+        self.__ticket += 1
+        return self.__ticket
 
-    def _check_open(self) -> None:
-        if self._closed:
+    def __check_open(self) -> None:
+        if self.__closed:
             raise StorageFailed("the engine is closed")
 
-    def _check_writable(self) -> None:
-        self._check_open()
-        if self._failure is not None:
-            raise StorageFailed(f"writes are refused until the engine is opened again: {self._failure}")
+    def __check_writable(self) -> None:
+        self.__check_open()
+        if self.__store.failure is not None:
+            raise StorageFailed(
+                f"writes are refused until the engine is opened again: {self.__store.failure}"
+            )
 
 
 def _unpack_changes(

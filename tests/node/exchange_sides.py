@@ -32,7 +32,7 @@ from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.sim.runtime.outside import SeededEntropy
 from sadik.storage.engine import Entry
-from sadik.storage.memory_engine import MemoryEngine
+from sadik.storage.memory_engine import MemoryEngine, MemoryStore
 from sadik.storage.record_engine import Record, Unreadable
 from tests.clocks import NOON, HandClock
 from tests.members.layouts import layout_of, nodes_of
@@ -56,7 +56,7 @@ class Disk(MemoryEngine):
     """
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(_Rotting(self))
         self.rotten: set[bytes] = set()
         self.doubtful = False
         self.refusing = False
@@ -73,22 +73,28 @@ class Disk(MemoryEngine):
         self.doubtful = False
         return 0
 
-    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
-        keys = list(digests)
-        for key, record in zip(keys, super()._fetch(keys), strict=True):
-            yield Unreadable("rotten") if key in self.rotten else record
 
-    def _walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
+class _Rotting(MemoryStore):
+    def __init__(self, disk: Disk) -> None:
+        super().__init__()
+        self.disk = disk
+
+    def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+        keys = list(digests)
+        for key, record in zip(keys, super().fetch(keys), strict=True):
+            yield Unreadable("rotten") if key in self.disk.rotten else record
+
+    def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         return [
-            entry._replace(space=0 if self.spaceless else entry.space, name=b"", value=None)
-            if entry.digest in self.rotten
+            entry._replace(space=0 if self.disk.spaceless else entry.space, name=b"", value=None)
+            if entry.digest in self.disk.rotten
             else entry
-            for entry in super()._walk(after, stop, count, bytes_max, space)
+            for entry in super().walk(after, stop, count, bytes_max, space)
         ]
 
-    def _apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
-        super()._apply(changes)
-        self.rotten.difference_update(key for key, _ in changes)
+    def apply(self, changes: Sequence[tuple[bytes, Record | None]]) -> None:
+        super().apply(changes)
+        self.disk.rotten.difference_update(key for key, _ in changes)
 
 
 def address(key: int, bucket: bytes = BUCKET) -> bytes:

@@ -8,42 +8,42 @@ import pytest
 
 from sadik.errors import CorruptRecord, InvalidRequest, StorageFailed
 from sadik.storage.engine import ABSENT, ERROR, STORED
-from sadik.storage.memory_engine import MemoryEngine
+from sadik.storage.memory_engine import MemoryEngine, MemoryStore
 from sadik.storage.record_engine import Record, Unreadable
 from sadik.testing.suites.engine_calls import LAST, digest, read_batch
 
 
-class Rotten(MemoryEngine):
+class Rotten(MemoryStore):
     """Has a record that cannot be read: number 2."""
 
-    def _fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
+    def fetch(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         keys = list(digests)
-        for key, found in zip(keys, super()._fetch(keys), strict=True):
+        for key, found in zip(keys, super().fetch(keys), strict=True):
             yield Unreadable("its checksum is wrong") if key == digest(2) else found
 
 
 @pytest.fixture
-def engine() -> Rotten:
-    engine = Rotten()
+def engine() -> MemoryEngine:
+    engine = MemoryEngine(Rotten())
     for number in range(1, 4):
         engine.put(digest(number), b"n", b"%d" % number)
     return engine
 
 
-def test_unreadable_record_is_an_error_beside_what_is_read(engine: Rotten) -> None:
+def test_unreadable_record_is_an_error_beside_what_is_read(engine: MemoryEngine) -> None:
     found = read_batch(engine, [digest(number) for number in (1, 2, 3, 4)])
     assert found == [(STORED, b"1"), (ERROR, b""), (STORED, b"3"), (ABSENT, b"")]
     entries = engine.entries(digest(1) + digest(2) + digest(4))
     assert [(entry.digest, entry.value) for entry in entries] == [(digest(1), b"1"), (digest(2), None)]
 
 
-def test_single_reads_name_the_record_and_what_is_wrong(engine: Rotten) -> None:
+def test_single_reads_name_the_record_and_what_is_wrong(engine: MemoryEngine) -> None:
     for read in (lambda: engine.get(digest(2)), lambda: engine.get_many([digest(1), digest(2)])):
         with pytest.raises(CorruptRecord, match=f"{digest(2).hex()}: its checksum is wrong"):
             read()
 
 
-def test_bad_item_of_many_keeps_all_of_them_out(engine: Rotten) -> None:
+def test_bad_item_of_many_keeps_all_of_them_out(engine: MemoryEngine) -> None:
     with pytest.raises(InvalidRequest):
         engine.put_many([(digest(8), b"n", b"v"), (b"short", b"n", b"v")])
     with pytest.raises(InvalidRequest):
@@ -51,7 +51,7 @@ def test_bad_item_of_many_keeps_all_of_them_out(engine: Rotten) -> None:
     assert (engine.get(digest(8)), engine.get(digest(1))) == (None, b"1")
 
 
-def test_closed_engine_refuses_everything(engine: Rotten) -> None:
+def test_closed_engine_refuses_everything(engine: MemoryEngine) -> None:
     """An answer from memory that was given back would be "absent"."""
     engine.close()
     for call in (

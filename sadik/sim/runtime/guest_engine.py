@@ -18,12 +18,12 @@ from zlib import crc32
 
 import msgspec
 
-from sadik.env.files import SystemFiles
+from sadik.env.files import Files, SystemFiles
 from sadik.errors import InvalidRequest
 from sadik.parts import ENGINES, PartGroup
 from sadik.storage.engine import Engine
 from sadik.storage.installed import EngineSetup, opener_of
-from sadik.storage.key_value_engine import KeyValueEngine
+from sadik.storage.key_value_engine import KeyValueEngine, Tables
 from sadik.storage.segment_file import write_whole
 
 JOURNAL: Final = "journal"
@@ -57,7 +57,9 @@ def open_simulated(setup: EngineSetup, leftovers: ExitStack, engines: PartGroup 
     guest = opener(replace(setup, directory=f"{place}/{setup.name}", files=SystemFiles()))
     leftovers.callback(guest.close)
     assert isinstance(guest, KeyValueEngine)
-    return _JournaledEngine(guest)._open(setup)
+    engine = _JournaledEngine(guest, setup.files)
+    engine.tables.open(setup)
+    return engine
 
 
 def _is_key_value_engine(found: object) -> bool:
@@ -65,10 +67,11 @@ def _is_key_value_engine(found: object) -> bool:
 
 
 class _JournaledEngine(KeyValueEngine):
-    def __init__(self, guest: KeyValueEngine) -> None:
-        super().__init__()
-        self._guest = guest
-        self._journal_bytes = 0
+    def __init__(self, guest: KeyValueEngine, files: Files) -> None:
+        self.tables = _JournaledTables(self)
+        super().__init__(self.tables)
+        self._guest, self._files = guest, files
+        self.journal_bytes = 0
 
     def connect(self, directory: str) -> None:
         path = f"{directory}/{JOURNAL}"
@@ -76,10 +79,10 @@ class _JournaledEngine(KeyValueEngine):
         data = self._journal.read_at(self._journal.size(), 0)
         for write in _whole_writes(data):
             self._guest.write(_CHANGES.decode(write))
-            self._journal_bytes += _HEADER.size + len(write)
-        self._journal.truncate(self._journal_bytes)
+            self.journal_bytes += _HEADER.size + len(write)
+        self._journal.truncate(self.journal_bytes)
         # After a failed sync the disk may lack what can still be read.
-        write_whole(self._journal, data[: self._journal_bytes], 0)
+        write_whole(self._journal, data[: self.journal_bytes], 0)
 
     def read(self, key: bytes) -> bytes | None:
         self._check_guest()
@@ -91,8 +94,8 @@ class _JournaledEngine(KeyValueEngine):
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         write = msgspec.msgpack.encode(changes)
-        write_whole(self._journal, _HEADER.pack(len(write), crc32(write)) + write, self._journal_bytes)
-        self._journal_bytes += _HEADER.size + len(write)
+        write_whole(self._journal, _HEADER.pack(len(write), crc32(write)) + write, self.journal_bytes)
+        self.journal_bytes += _HEADER.size + len(write)
         self._guest.write(changes)
 
     def flush(self) -> None:
@@ -101,12 +104,16 @@ class _JournaledEngine(KeyValueEngine):
     def disconnect(self) -> None:
         self._journal.close()
 
-    def _stored_bytes(self) -> int:
-        return self._journal_bytes
-
     def _check_guest(self) -> None:
         """Raise if the real engine is closed. The tasks of a killed node may still read."""
-        self._guest._check_open()
+        KeyValueEngine.count(self._guest, 0)
+
+
+class _JournaledTables(Tables):
+    _engine: _JournaledEngine
+
+    def _stored_bytes(self) -> int:
+        return self._engine.journal_bytes
 
 
 def _whole_writes(data: bytes) -> Iterator[bytes]:
