@@ -8,20 +8,23 @@ from contextlib import ExitStack
 
 import pytest
 
-from sadik.errors import InvalidRequest, StorageError
+from sadik.errors import InvalidRequest
 from sadik.storage.installed import EngineSetup, open_installed
 from sadik.testing import EngineSuite
+from sadik.testing.suites.engine import Rule
+from sadik.testing.suites.rules import BrokenRule
 from tests.installed import installed
 
 CATCHES = {
-    "Unordered": "test_scan_gives_keys_in_order_between_its_bounds",
-    "WithoutLast": "test_scan_starts_at_the_very_first_and_ends_at_the_very_last",
-    "EmptyIsAbsent": "test_scan_of_a_space_gives_its_own_keys",
-    "NeverRemoves": "test_removed_key_is_absent_and_can_come_back",
-    "OneByOne": "test_write_that_the_disk_refuses_counts_whole_or_not_at_all",
-    "CommitsAtClose": "test_death_of_the_process_loses_nothing_that_was_handed_over",
-    "FlushesByConnection": "test_sync_runs_on_another_thread_while_writes_go_on",
-    "BesideItsDirectory": "test_all_data_lies_in_the_engines_directory",
+    "Unordered": (Rule.WALK, "test_scan_gives_keys_in_order_between_its_bounds"),
+    "WithoutLast": (Rule.WALK, "test_scan_starts_at_the_very_first_and_ends_at_the_very_last"),
+    "EmptyIsAbsent": (Rule.WRITE, "test_scan_of_a_space_gives_its_own_keys"),
+    "NeverRemoves": (Rule.WRITE, "test_removed_key_is_absent_and_can_come_back"),
+    "OneByOne": (Rule.ATOMIC, "test_write_that_the_disk_refuses_counts_whole_or_not_at_all"),
+    "CommitsAtClose": (Rule.SURVIVES, "test_death_of_the_process_loses_nothing_that_was_handed_over"),
+    "FlushesByConnection": (Rule.FLUSH, "test_sync_runs_on_another_thread_while_writes_go_on"),
+    "BesideItsDirectory": (Rule.CONNECT, "test_all_data_lies_in_the_engines_directory"),
+    "HidesAMethod": (Rule.INHERITED, "test_engine_leaves_the_names_of_its_base_class_alone"),
 }
 
 
@@ -36,7 +39,8 @@ def _guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 @pytest.mark.parametrize("wrong", CATCHES)
 def test_wrong_engine_fails(wrong: str, directory: str) -> None:
     suite = type("Suite", (EngineSuite,), {"name": wrong.lower()})()
-    test = getattr(suite, CATCHES[wrong])
+    rule, claim = CATCHES[wrong]
+    test = getattr(suite, claim)
     with ExitStack() as opened:
 
         def reopen():
@@ -46,9 +50,10 @@ def test_wrong_engine_fails(wrong: str, directory: str) -> None:
 
         fixtures = {"engine": reopen, "reopen": lambda: reopen, "directory": lambda: directory}
         arguments = [fixtures[name]() for name in inspect.signature(test).parameters]
-        with pytest.raises((AssertionError, OSError, StorageError)) as caught:
+        with pytest.raises(BrokenRule) as caught:
             test(*arguments)
         assert "Traceback" not in str(caught.value), "the engine must fail by its mistake"
+        assert rule in str(caught.value)
 
 
 @pytest.mark.parametrize(

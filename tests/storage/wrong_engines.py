@@ -55,5 +55,11 @@ class BesideItsDirectory(SqliteEngine):
         super().connect(os.path.dirname(directory))
 
 
+class HidesAMethod(SqliteEngine):
+    def connect(self, directory):
+        super().connect(directory)
+        self.entries = {}
+
+
 class WithoutFlush(SqliteEngine):
     flush = SqliteEngine.__base__.flush

@@ -55,6 +55,18 @@ def widened(data: bytes) -> bytes:
     return good(good(data)[:3])
 
 
+def of_a_checksum(data: bytes) -> bytes:
+    return good(zlib.crc32(data).to_bytes(4, "big"))
+
+
+def repeated(data: bytes) -> bytes:
+    return good(data)[:4] * 4
+
+
+def weak_second_half(data: bytes) -> bytes:
+    return good(data)[:8] + repeated(data)[:8]
+
+
 def linear(data: bytes) -> bytes:
     return b"".join(zlib.crc32(data, seed).to_bytes(4, "big") for seed in range(4))
 
@@ -92,3 +104,11 @@ def test_suite_catches_a_wrong_hash(tmp_path, wrong, claim, arguments):
         with pytest.raises(AssertionError) as caught:
             claim(suite, *given)
     assert "Traceback" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "half"), [(of_a_checksum, "first"), (repeated, "first"), (weak_second_half, "second")]
+)
+def test_suite_catches_32_bits_of_entropy(wrong, half):
+    with pytest.raises(AssertionError, match=f"(?s)has 64 bits of entropy.*collide in the {half} half"):
+        HashSuite().test_random_keys_do_not_collide_in_either_half(wrong)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from enum import StrEnum
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, ClassVar
@@ -25,7 +26,9 @@ from sadik.errors import DirectoryLocked, InvalidRequest, StorageFailed
 from sadik.kernels import segment
 from sadik.storage.engine import ABSENT, NAME_BYTES_MAX, STORED, Engine, Entry, PackedScan
 from sadik.storage.installed import EngineSetup, open_installed
+from sadik.storage.key_value_engine import KeyValueEngine
 from sadik.testing.suites.engine_calls import LAST, digest, in_order, packed, read_batch, walk, write_batch
+from sadik.testing.suites.rules import checks
 
 Opener = Callable[[], Engine]
 FLAG_DEAD = segment.FLAG_DEAD
@@ -33,9 +36,15 @@ _PROLOGUE = """
 import os, resource, sys
 from sadik.errors import StorageError
 from sadik.storage.installed import EngineSetup, open_installed
+from sadik.storage.key_value_engine import KeyValueEngine
 from sadik.testing.suites.engine_calls import digest, packed
 engine = open_installed(EngineSetup(*sys.argv[1:]))
 """
+
+
+def _command(name: str, directory: str, program: str) -> list[str]:
+    """The command line that runs a program with the open engine in the variable ``engine``."""
+    return [*PYTHON, "-c", _PROLOGUE + program, name, directory]
 
 
 def maintain_to_the_end(engine: Engine) -> None:
@@ -115,6 +124,32 @@ CALLS: dict[str, Callable[[Engine], object]] = {
 }
 
 
+class Rule(StrEnum):
+    """The rules that an engine must follow."""
+
+    CONNECT = "`connect(directory)` opens or creates the store, and keeps all its files in that directory."
+    READ = (
+        "`read(key)` returns the last value written, which may be empty or large, or `None` for a missing "
+        "key."
+    )
+    WALK = (
+        "`walk(first, last)` yields the current key-value pairs from `first` to `last` inclusive, in key "
+        "order."
+    )
+    WRITE = (
+        "`write(changes)` stores every value of a mapping, even an empty one, and deletes the keys whose "
+        "value is `None`."
+    )
+    ATOMIC = "`write` is atomic, even if it fails or the process crashes."
+    SURVIVES = "A `write` that has returned survives a process crash."
+    FLUSH = "`flush()` runs on another thread, concurrently with writes."
+    DISCONNECT = "`disconnect()` closes the store, and the next `connect` finds the same data."
+    INHERITED = (
+        "The inherited public names keep their meaning in `sadik.storage.Engine`, so a subclass does not "
+        "reuse them."
+    )
+
+
 class EngineSuite:
     """Tests an installed storage engine. Give a subclass a name that begins with ``Test``.
 
@@ -157,12 +192,16 @@ class EngineSuite:
         """The engine, open and empty."""
         return open_engine()
 
-    def _command(self, directory: str, program: str) -> list[str]:
-        """The command line that runs a program with the open engine in the variable ``engine``."""
-        return [*PYTHON, "-c", _PROLOGUE + program, self.name, directory]
+    @checks(Rule.INHERITED)
+    def test_engine_leaves_the_names_of_its_base_class_alone(self, engine: Engine) -> None:
+        """An attribute such as ``entries`` hides a method that a node may call only during a repair."""
+        if isinstance(engine, KeyValueEngine):
+            inherited = set(dir(KeyValueEngine)) - KeyValueEngine.__abstractmethods__
+            assert [name for name in vars(engine) if name in inherited and not name.startswith("_")] == []
 
     # Reading and writing.
 
+    @checks(Rule.READ, Rule.WALK)
     def test_what_was_never_put_is_absent(self, engine: Engine) -> None:
         assert engine.get(digest(1)) is None
         assert engine.get_many([digest(1), digest(2)]) == [None, None]
@@ -172,6 +211,7 @@ class EngineSuite:
         assert (engine.count(0), engine.losses) == (0, 0)
 
     @pytest.mark.parametrize("size", [0, 1, 15, 100, 4096, 70_000, 3_000_000])
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_value_of_any_size_comes_back(self, engine: Engine, size: int) -> None:
         """An empty value is stored too. Only ``write_batch`` skips empty values."""
         value = bytes(range(256)) * (size // 256) + bytes(size % 256)
@@ -182,11 +222,13 @@ class EngineSuite:
         assert Entry(digest(1), 0, 0, b"name", value) in walk(engine)
 
     @pytest.mark.parametrize("size", [0, 1, NAME_BYTES_MAX])
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_name_of_any_legal_size_comes_back(self, engine: Engine, size: int) -> None:
         engine.put(digest(1), b"n" * size, b"value")
         (entry,) = engine.scan(b"", LAST, 2)
         assert (entry.name, entry.value) == (b"n" * size, b"value")
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_value_may_look_like_anything(self, engine: Engine) -> None:
         """A value that looks like the engine's own records comes back unchanged."""
         engine.put(digest(1), b"a", b"first")
@@ -195,12 +237,14 @@ class EngineSuite:
         engine.put(digest(2), b"b", lookalike)
         assert engine.get_many([digest(1), digest(2)]) == [b"first", lookalike]
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_last_put_wins(self, engine: Engine) -> None:
         for value in (b"one", b"", b"three" * 1000, b"4"):
             engine.put(digest(1), b"n", value)
             assert engine.get(digest(1)) == value
         assert len(walk(engine)) == 1
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_batch_takes_effect_in_order_and_skips_empty_values(self, engine: Engine) -> None:
         """The reads of a batch appear in it as empty values."""
         engine.put(digest(3), b"c", b"kept")
@@ -221,11 +265,13 @@ class EngineSuite:
             (b"c", 0, 0),
         }
 
+    @checks(Rule.INHERITED)
     def test_batch_without_values_changes_nothing(self, engine: Engine) -> None:
         write_batch(engine, [])
         write_batch(engine, [(digest(1), b"a", b"", 1, 0)])
         assert walk(engine) == []
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_names_in_a_batch_may_be_any_slices(self, engine: Engine) -> None:
         """Names are slices of a request's bytes, so they may have gaps, overlap, and come in any order."""
         engine.write_batch(
@@ -242,6 +288,7 @@ class EngineSuite:
         assert sorted(entry.name for entry in walk(engine)) == [b"bucket", b"bucketkey"]
 
     @pytest.mark.parametrize("make", [bytes, bytearray, memoryview, lambda raw: numpy.frombuffer(raw, "u1")])
+    @checks(Rule.READ, Rule.WRITE)
     def test_any_buffer_will_do(self, engine: Engine, make: Callable[[bytes], Any]) -> None:
         engine.put(make(digest(1)), make(b"name"), make(b"value"))
         assert engine.get(make(digest(1))) == b"value"
@@ -276,6 +323,7 @@ class EngineSuite:
             {"names": b"n" * (NAME_BYTES_MAX + 2), "name_lengths": struct.pack("<2q", 1, NAME_BYTES_MAX + 1)},
         ],
     )
+    @checks(Rule.INHERITED)
     def test_malformed_batch_is_refused_whole(self, engine: Engine, wrong: dict[str, Any]) -> None:
         """Nothing is stored, even if only the last operation is malformed."""
         with pytest.raises(ValueError, match=r"."):
@@ -285,18 +333,21 @@ class EngineSuite:
         assert engine.get_many([digest(1), digest(2)]) == [b"v", b"w"]
 
     @pytest.mark.parametrize("name", BAD_CALLS)
+    @checks(Rule.INHERITED)
     def test_bad_arguments_are_the_callers_fault_and_change_nothing(self, engine: Engine, name: str) -> None:
         engine.put(digest(1), b"n", b"v")
         with pytest.raises(ValueError, match=r"."):
             BAD_CALLS[name](engine)
         assert [entry.value for entry in walk(engine)] == [b"v"]
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_read_batch_answers_in_the_order_asked(self, engine: Engine) -> None:
         engine.put_many([(digest(i), b"n", b"v%d" % i) for i in range(5)])
         asked = [digest(i) for i in (3, 9, 0, 3)]
         assert read_batch(engine, asked) == [(STORED, b"v3"), (ABSENT, b""), (STORED, b"v0"), (STORED, b"v3")]
         assert engine.get_many(asked) == [b"v3", None, b"v0", b"v3"]
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_read_batch_stops_before_too_many_bytes_but_not_before_the_first(self, engine: Engine) -> None:
         """The first value is always read. Otherwise a value above the limit could never be read."""
         engine.put_many([(digest(i), b"n", b"x" * 100) for i in range(4)])
@@ -308,6 +359,7 @@ class EngineSuite:
         ]
         assert len(read_batch(engine, [digest(8), digest(9)], bytes_max=0)) == 2
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_batch_read_stays_as_it_was_read(self, engine: Engine) -> None:
         """A reply may leave long after the key was written again."""
         engine.put(digest(1), b"n", b"before")
@@ -317,6 +369,7 @@ class EngineSuite:
         engine.remove(digest(1))
         assert bytes(batch.data) == value == b"before"
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_removed_key_is_absent_and_can_come_back(self, engine: Engine) -> None:
         engine.put_many([(digest(1), b"n", b"v"), (digest(2), b"m", b"w")], space=1)
         engine.remove(digest(1))
@@ -327,6 +380,7 @@ class EngineSuite:
         engine.put(digest(1), b"n", b"again", space=1)
         assert (engine.get(digest(1)), engine.count(1)) == (b"again", 2)
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_many_removals_are_one_write(self, engine: Engine) -> None:
         keys = [digest(i) for i in range(300)]
         engine.put_many([(key, b"n", b"v") for key in keys], space=1)
@@ -338,6 +392,7 @@ class EngineSuite:
 
     # Scans.
 
+    @checks(Rule.WALK)
     def test_scan_gives_keys_in_order_between_its_bounds(self, engine: Engine) -> None:
         keys = in_order(range(40))
         engine.put_many([(key, key[:3], key) for key in reversed(keys)])
@@ -348,6 +403,7 @@ class EngineSuite:
         assert engine.scan(keys[-1], LAST, 100) == []
         assert engine.scan(keys[20], keys[10], 100) == []
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_scan_of_a_space_gives_its_own_keys(self, engine: Engine) -> None:
         """A scan includes keys that came from another space. A retired space has no keys."""
         names = sorted(digest(number) for number in range(3000))
@@ -367,6 +423,7 @@ class EngineSuite:
         assert engine.scan(b"", LAST, 99, space=2) == []
         assert len(engine.scan(b"", LAST, 3000, space=1)) == 3000 - len(few)
 
+    @checks(Rule.WALK)
     def test_scan_of_big_values_ends_early(self, engine: Engine) -> None:
         """A scan stops at its limit of bytes, so a page stays small. The next scan goes on from there."""
         keys = in_order(range(12))
@@ -379,6 +436,7 @@ class EngineSuite:
             met.append(page[0].digest)
         assert met == keys
 
+    @checks(Rule.WALK)
     def test_scan_starts_at_the_very_first_and_ends_at_the_very_last(self, engine: Engine) -> None:
         """A scan after ``b""`` includes the all-zeros digest, and a scan after that digest does not."""
         engine.put(bytes(16), b"zero", b"0")
@@ -387,6 +445,7 @@ class EngineSuite:
         assert [entry.name for entry in engine.scan(bytes(16), LAST, 9)] == [b"last"]
         assert [entry.name for entry in engine.scan(b"", bytes(16), 9)] == [b"zero"]
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_scan_follows_what_changed_since_the_last_scan(self, engine: Engine) -> None:
         """An engine that caches the order of keys must update it for removed, returned and new keys."""
         keys = in_order(range(6))
@@ -403,6 +462,7 @@ class EngineSuite:
         engine.put(keys[2], b"n", b"back")
         assert [entry.digest for entry in walk(engine)] == sorted([*expected, keys[2]])
 
+    @checks(Rule.WALK)
     def test_walk_meets_each_lasting_key_once_while_others_come_and_go(self, engine: Engine) -> None:
         """The command SCAN relies on this. The writes between two pages make indexes grow and shrink."""
         lasting = in_order(range(300))
@@ -425,6 +485,7 @@ class EngineSuite:
     @pytest.mark.parametrize(
         ("count", "bytes_max"), [(1, 1 << 20), (7, 1 << 20), (500, 1), (500, 300), (500, 1 << 20)]
     )
+    @checks(Rule.WALK)
     def test_packed_scans_give_what_scans_give_but_for_garbage(
         self, engine: Engine, count: int, bytes_max: int
     ) -> None:
@@ -448,6 +509,7 @@ class EngineSuite:
 
     @pytest.mark.parametrize("count", [1, 500])
     @pytest.mark.parametrize("dead", [False, True])
+    @checks(Rule.WALK)
     def test_packed_scans_choose_by_the_dead_flag(self, engine: Engine, count: int, dead: bool) -> None:
         for i in range(300):
             engine.put(digest(i), b"n", b"v", 1, FLAG_DEAD if i % 150 else 0)
@@ -462,6 +524,7 @@ class EngineSuite:
 
     # Counts and spaces.
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_count_follows_spaces_and_the_dead_flag(self, engine: Engine) -> None:
         engine.put(digest(1), b"n", b"v", 1)
         engine.put(digest(2), b"n", b"v", 1, FLAG_DEAD)
@@ -476,6 +539,7 @@ class EngineSuite:
         engine.remove(digest(1))
         assert [engine.count(space) for space in (1, 2, 2**32 - 1)] == [0, 0, 1]
 
+    @checks(Rule.READ, Rule.WRITE)
     def test_bytes_of_a_space_follow_its_values(self, engine: Engine) -> None:
         engine.put_many([(digest(i), b"n", bytes(10_000)) for i in range(10)], space=1)
         engine.put(digest(10), b"n", bytes(10_000), 2)
@@ -490,6 +554,7 @@ class EngineSuite:
         assert engine.count_bytes(1) == 0
         assert 10_000 <= engine.count_bytes(2) <= 10_200
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_retired_space_counts_nothing_and_others_lose_nothing(self, engine: Engine) -> None:
         engine.put_many([(digest(i), b"n", b"old") for i in range(50)], space=1)
         engine.put_many([(digest(i), b"n", b"kept") for i in range(50, 60)], space=2)
@@ -504,6 +569,7 @@ class EngineSuite:
         assert engine.get_many([digest(i) for i in range(50, 60)]) == [b"kept"] * 10
         assert [engine.count(space) for space in (1, 2, 3)] == [0, 10, 5]
 
+    @checks(Rule.READ, Rule.WALK, Rule.WRITE)
     def test_some_keys_of_a_space_retire_before_the_others(self, engine: Engine) -> None:
         """A flushed space is retired page by page. Keys that have moved to another space stay."""
         engine.put_many([(digest(i), b"n", b"old") for i in range(50)], space=1)
@@ -516,6 +582,7 @@ class EngineSuite:
         maintain_to_the_end(engine)
         assert [entry.digest for entry in engine.scan(b"", LAST, 99)] == [digest(3)]
 
+    @checks(Rule.DISCONNECT, Rule.WALK, Rule.WRITE)
     def test_declared_spaces_alone_count_after_a_reopen(self, reopen: Opener) -> None:
         """A retirement is not stored: the node says at every start which spaces still count."""
         engine = reopen()
@@ -534,6 +601,7 @@ class EngineSuite:
 
     # The system table.
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_system_values_are_named_sorted_and_apart_from_keys(self, engine: Engine) -> None:
         engine.put(b"birth".ljust(16), b"birth", b"a key")
         engine.system_put(b"zones", b"z")
@@ -546,6 +614,7 @@ class EngineSuite:
         assert [entry.value for entry in walk(engine)] == [b"a key"]
         assert engine.count(0) == 1
 
+    @checks(Rule.DISCONNECT, Rule.WALK, Rule.WRITE)
     def test_everything_is_there_after_a_reopen(self, reopen: Opener) -> None:
         """Overwrites, removals and counts survive a reopen too."""
         engine = reopen()
@@ -571,6 +640,7 @@ class EngineSuite:
 
     # Durability.
 
+    @checks(Rule.INHERITED, Rule.FLUSH)
     def test_tickets_rise_and_a_sync_makes_them_durable(self, engine: Engine) -> None:
         tickets = [
             engine.put(digest(1), b"n", b"v"),
@@ -586,6 +656,7 @@ class EngineSuite:
         assert engine.sync_begin() is None
         engine.sync()
 
+    @checks(Rule.INHERITED, Rule.FLUSH)
     def test_sync_covers_what_was_written_before_it_began_and_no_more(self, engine: Engine) -> None:
         first = engine.put(digest(1), b"n", b"v")
         request = engine.sync_begin()
@@ -605,6 +676,7 @@ class EngineSuite:
         engine.sync_done(request, None)
         assert engine.durable_ticket >= second
 
+    @checks(Rule.INHERITED)
     def test_failed_sync_refuses_writes_until_a_reopen_and_reads_go_on(self, reopen: Opener) -> None:
         """After a failed sync the content of the disk is unknown, so a retry would prove nothing."""
         engine = reopen()
@@ -636,6 +708,7 @@ class EngineSuite:
 
     # Opening and closing.
 
+    @checks(Rule.INHERITED)
     def test_directory_is_locked_while_open(self, reopen: Opener) -> None:
         engine = reopen()
         with pytest.raises(DirectoryLocked):
@@ -645,6 +718,7 @@ class EngineSuite:
         reopen().close()
 
     @pytest.mark.parametrize("name", CALLS)
+    @checks(Rule.INHERITED)
     def test_closed_engine_refuses_everything(self, open_engine: Opener, name: str) -> None:
         engine = open_engine()
         engine.put(digest(1), b"n", b"v")
@@ -652,6 +726,7 @@ class EngineSuite:
         with pytest.raises(StorageFailed):
             CALLS[name](engine)
 
+    @checks(Rule.CONNECT, Rule.INHERITED)
     def test_statistics_count_what_is_there(self, engine: Engine) -> None:
         engine.put_many([(digest(i), b"name", b"x" * 1000) for i in range(20)], space=1)
         engine.put(digest(0), b"name", b"x" * 1000, 1)
@@ -664,6 +739,7 @@ class EngineSuite:
 
     # Steps.
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_step_stores_its_batch_as_write_batch_does(self, engine: Engine) -> None:
         items = [
             (digest(1), b"one", b"replaced", 3, 0),
@@ -681,6 +757,7 @@ class EngineSuite:
         assert (engine.count(3), engine.count(4)) == (1, 0)
         assert list(engine.system_items()) == [(b"position", b"1")]
 
+    @checks(Rule.WALK, Rule.WRITE)
     def test_step_removes_after_its_batch_and_an_empty_value_forgets_a_name(
         self, open_engine: Opener
     ) -> None:
@@ -697,6 +774,7 @@ class EngineSuite:
             engine = open_engine()
         engine.close()
 
+    @checks(Rule.INHERITED, Rule.FLUSH)
     def test_tickets_of_steps_rise_and_become_durable(self, engine: Engine) -> None:
         tickets = [
             engine.write_step(None, [], [(b"position", b"1")]),
@@ -708,6 +786,7 @@ class EngineSuite:
         engine.sync()
         assert engine.durable_ticket == tickets[-1]
 
+    @checks(Rule.INHERITED)
     def test_step_that_is_refused_stores_nothing(self, engine: Engine) -> None:
         batch, system = packed([(digest(1), b"n", b"v", 1, 0)]), [(b"position", b"1")]
         with pytest.raises((InvalidRequest, ValueError)):
@@ -725,6 +804,7 @@ class EngineSuite:
 
     # Threads and directories.
 
+    @checks(Rule.FLUSH)
     def test_sync_runs_on_another_thread_while_writes_go_on(self, engine: Engine) -> None:
         with ThreadPoolExecutor(1) as thread:
             for turn in range(10):
@@ -736,6 +816,7 @@ class EngineSuite:
                     engine.sync_done(request, None)
                 assert engine.durable_ticket >= ticket
 
+    @checks(Rule.CONNECT)
     def test_all_data_lies_in_the_engines_directory(self, reopen: Opener, directory: str) -> None:
         """A node opens two engines, and an operator may move its directory."""
         engine = reopen()
@@ -747,6 +828,7 @@ class EngineSuite:
 
     # Processes that die.
 
+    @checks(Rule.SURVIVES)
     def test_death_of_the_process_loses_nothing_that_was_handed_over(
         self, reopen: Opener, directory: str
     ) -> None:
@@ -758,13 +840,14 @@ class EngineSuite:
             "engine.system_put(b's', b't')\n"
             "os._exit(9)\n"
         )
-        ended = subprocess.run(self._command(directory, program), check=False, capture_output=True)
+        ended = subprocess.run(_command(self.name, directory, program), check=False, capture_output=True)
         assert ended.returncode == 9, ended.stderr.decode()
         engine = reopen()
         values = engine.get_many([digest(i) for i in range(300)])
         assert values == [{5: b"five", 7: None}.get(i, b"v%d" % i) for i in range(300)]
         assert (engine.count(1), list(engine.system_items())) == (299, [(b"s", b"t")])
 
+    @checks(Rule.SURVIVES)
     def test_steps_survive_the_death_of_the_process(self, reopen: Opener, directory: str) -> None:
         program = (
             "for n in range(1, 301):\n"
@@ -772,12 +855,13 @@ class EngineSuite:
             "    engine.write_step(batch, [digest(n - 1)], [(b'position', b'%d' % n)])\n"
             "os._exit(9)\n"
         )
-        ended = subprocess.run(self._command(directory, program), check=False, capture_output=True)
+        ended = subprocess.run(_command(self.name, directory, program), check=False, capture_output=True)
         assert ended.returncode == 9, ended.stderr.decode()
         engine = reopen()
         assert [entry.value for entry in walk(engine)] == [b"300"]
         assert list(engine.system_items()) == [(b"position", b"300")]
 
+    @checks(Rule.ATOMIC, Rule.SURVIVES)
     def test_kill_leaves_whole_steps(self, reopen: Opener, directory: str) -> None:
         """Each step replaces a hundred keys by others."""
         program = (
@@ -787,7 +871,7 @@ class EngineSuite:
             "    engine.write_step(batch, old, [(b'step', b'%d' % n)])\n"
             "    print(n, flush=True)\n"
         )
-        with subprocess.Popen(self._command(directory, program), stdout=subprocess.PIPE) as process:
+        with subprocess.Popen(_command(self.name, directory, program), stdout=subprocess.PIPE) as process:
             try:
                 assert process.stdout is not None
                 assert b"30\n" in process.stdout, "the process has ended early"
@@ -799,6 +883,7 @@ class EngineSuite:
         assert [entry.value for entry in walk(engine)] == [step] * 100
         assert engine.count(1) == len(engine.scan(b"", LAST, 999, space=1)) == 100
 
+    @checks(Rule.ATOMIC)
     def test_write_that_the_disk_refuses_counts_whole_or_not_at_all(
         self, reopen: Opener, directory: str
     ) -> None:
@@ -812,7 +897,7 @@ class EngineSuite:
             "except StorageError: os._exit(8)\n"
             "os._exit(9)\n"
         )
-        ended = subprocess.run(self._command(directory, program), check=False, capture_output=True)
+        ended = subprocess.run(_command(self.name, directory, program), check=False, capture_output=True)
         assert ended.returncode in (8, 9), ended.stderr.decode()
         engine = reopen()
         found = (

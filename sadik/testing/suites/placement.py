@@ -7,6 +7,7 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import Iterable
+from enum import StrEnum
 from typing import ClassVar
 
 import pytest
@@ -19,6 +20,7 @@ from sadik.members.layout_node import LayoutNode
 from sadik.members.placements import Placement
 from sadik.members.plan import gains
 from sadik.members.staging import first_layout, next_layout
+from sadik.testing.suites.rules import checks
 
 _IN_ANOTHER_PROCESS = """
 import json, sys
@@ -26,6 +28,22 @@ from sadik.members.placements import Placement
 from sadik.testing.suites.placement import _sample
 print(_sample(Placement(*json.loads(sys.argv[1]))).digest.hex())
 """
+
+
+class Rule(StrEnum):
+    """The rules that a placement must follow."""
+
+    ANY_SHAPE = (
+        "A strategy returns valid lists for any number of nodes, partitions and replicas, and leaves no "
+        "node empty if there are enough partitions."
+    )
+    PURE = "The lists depend only on the task, not on the process."
+    BALANCE = "Nodes hold and coordinate shares in proportion to their capacities, within `unevenness_max`."
+    SPREAD = "Each list has enough nodes to place the replicas on different hosts and in different zones."
+    MOVES = "A join or leave moves at most `moves_max` times the replicas of that node."
+    REPLACEMENT = (
+        "A node that replaces another inherits its partitions, so a strategy hashes `seeds` instead of names."
+    )
 
 
 class PlacementSuite:
@@ -50,10 +68,12 @@ class PlacementSuite:
     @pytest.mark.parametrize(
         ("count", "partitions", "replicas"), [(1, 1, 3), (2, 8, 3), (3, 64, 3), (9, 2, 1), (20, 16, 5)]
     )
+    @checks(Rule.ANY_SHAPE)
     def test_clusters_of_any_shape_are_placed(self, count: int, partitions: int, replicas: int) -> None:
         layout = self.layout(_nodes(count), partitions, replicas)
         assert layout.assignment.shape == (partitions, min(count, replicas))
 
+    @checks(Rule.ANY_SHAPE)
     def test_a_cluster_grows_from_one_node_and_shrinks_to_one(self) -> None:
         layout = self.layout(_nodes(1), 64)
         changes = [LayoutChange("join", node.node) for node in _nodes(5)[1:]]
@@ -61,6 +81,7 @@ class PlacementSuite:
             layout = _changed(layout, change)
             assert layout.held()[0].all(), f"a node holds nothing after the {change.action} of {change.node}"
 
+    @checks(Rule.PURE)
     def test_every_process_computes_the_same(self) -> None:
         """Two nodes may commit one plan. The built-in ``hash`` and the order of a set differ between them."""
         placement = Placement.chosen(self.name, self.vnodes)
@@ -70,32 +91,38 @@ class PlacementSuite:
         assert other.returncode == 0, other.stderr
         assert other.stdout.split()[-1] == _sample(placement).digest.hex()
 
+    @checks(Rule.BALANCE)
     def test_equal_nodes_hold_and_coordinate_equal_shares(self) -> None:
         held, first = self.layout(_nodes(6)).held()
         assert held.tolist() == pytest.approx([held.mean()] * 6, rel=self.unevenness_max)
         assert first.tolist() == pytest.approx([first.mean()] * 6, rel=2 * self.unevenness_max)
 
+    @checks(Rule.BALANCE)
     def test_a_node_of_twice_the_capacity_holds_twice_as_much(self) -> None:
         layout = self.layout(_nodes(12))
         heavier = _changed(layout, *(LayoutChange("weight", node.node, 200) for node in layout.nodes[:4]))
         held = heavier.held()[0]
         assert held[:4].mean() / held[4:].mean() == pytest.approx(2, rel=self.unevenness_max)
 
+    @checks(Rule.BALANCE)
     def test_extreme_capacities_are_placed(self) -> None:
         nodes = [LayoutNode(NodeId(f"n{at}"), capacity=it) for at, it in enumerate((1, 1, 1, 100, 10_000))]
         assert self.layout(nodes, 64).held()[0][-1] > 48
 
     @pytest.mark.parametrize("sizes", [(2, 2, 2), (1, 2, 5), (1, 4), (2, 1, 2, 1)])
+    @checks(Rule.SPREAD)
     def test_replicas_are_in_different_zones(self, sizes: tuple[int, ...]) -> None:
         zones = [f"z{zone}" for zone, size in enumerate(sizes) for _ in range(size)]
         layout = self.layout([LayoutNode(NodeId(f"n{at}"), zone=it) for at, it in enumerate(zones)], 64)
         for one in (layout, _changed(layout, LayoutChange("join", NodeId("new"), zone="z0"))):
             assert _distinct(one, [node.zone for node in one.nodes]) == {min(len(sizes), 3)}
 
+    @checks(Rule.SPREAD)
     def test_replicas_are_on_different_hosts(self) -> None:
         layout = self.layout([LayoutNode(NodeId(f"n{at}"), host=f"h{at % 4}") for at in range(9)], 64)
         assert _distinct(layout, [node.host for node in layout.nodes]) == {3}
 
+    @checks(Rule.MOVES, Rule.BALANCE)
     def test_a_join_moves_little_more_than_the_share_of_the_new_node(self) -> None:
         layout = self.layout(_nodes(12))
         after = _changed(layout, LayoutChange("join", NodeId("n05-new")))
@@ -103,11 +130,13 @@ class PlacementSuite:
         assert moves["n05-new"] == pytest.approx(share, rel=self.unevenness_max)
         assert moves.total() <= self.moves_max * moves["n05-new"]
 
+    @checks(Rule.MOVES)
     def test_a_leave_moves_little_more_than_the_share_of_that_node(self) -> None:
         layout = self.layout(_nodes(12))
         after = _changed(layout, LayoutChange("leave", layout.names[5]))
         assert _moves(layout, after).total() <= self.moves_max * layout.held()[0][5]
 
+    @checks(Rule.REPLACEMENT)
     def test_a_node_that_replaces_another_inherits_its_partitions(self) -> None:
         """A placement that hashes names needs ``Task.seeds`` for this."""
         layout = self.layout(_nodes(12))

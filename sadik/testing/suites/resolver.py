@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from enum import StrEnum
 from itertools import islice, permutations
 from typing import ClassVar, Final
 
@@ -14,6 +15,7 @@ import pytest
 
 from sadik.causality.resolvers import Resolver, load_resolver
 from sadik.env.imports import PYTHON
+from sadik.testing.suites.rules import checks
 
 _FORMATS: Final = (
     (b"7", b"12", b"-3", b"0"),
@@ -32,6 +34,15 @@ with contextlib.redirect_stdout(sys.stderr):
     results = [bytes(resolve(values)) for values in ast.literal_eval(sys.stdin.read())]
 print(results)
 """
+
+
+class Rule(StrEnum):
+    """The rules that a resolver must follow."""
+
+    BYTES = "A resolver returns `bytes`."
+    PURE = "The result depends only on the siblings, not on the process or on earlier calls."
+    IDEMPOTENT = "Resolving a result with itself or with its original siblings gives the same result."
+    DUPLICATES = "A duplicate of the newest sibling does not change the result."
 
 
 class ResolverSuite:
@@ -67,15 +78,18 @@ class ResolverSuite:
             pytest.fail(f"set `values` of the class to two or more values that {self.name!r} takes")
         return cases
 
+    @checks(Rule.BYTES)
     def test_result_is_bytes(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         for siblings in cases:
             assert isinstance(resolve(list(siblings)), bytes), f"of {siblings}"
 
+    @checks(Rule.PURE)
     def test_earlier_calls_change_no_result(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         """A node resolves the same siblings at each read, between those of other keys."""
         first = [resolve(list(siblings)) for siblings in cases]
         assert [resolve(list(siblings)) for siblings in reversed(cases)] == first[::-1]
 
+    @checks(Rule.PURE)
     def test_other_processes_get_the_same_results(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         """All nodes must show the same bytes. The order of a ``set``, for one, differs between processes."""
         # The other processes begin with the last case, so a result that depends on earlier calls differs.
@@ -93,18 +107,21 @@ class ResolverSuite:
             assert done.returncode == 0, done.stderr
             assert ast.literal_eval(done.stdout) == results
 
+    @checks(Rule.IDEMPOTENT)
     def test_result_stays_beside_itself(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         """Two clients that read the same siblings may both write the result back."""
         for siblings in cases:
             result = resolve(list(siblings))
             assert resolve([result, result]) == result, f"of {siblings}"
 
+    @checks(Rule.IDEMPOTENT)
     def test_result_stays_beside_its_siblings(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         """A result that is written back may meet old siblings, which a slow replica still has."""
         for siblings in cases:
             result = resolve(list(siblings))
             assert resolve([result, *siblings]) == result, f"of {siblings}"
 
+    @checks(Rule.DUPLICATES)
     def test_repeated_write_changes_no_result(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
         """A client repeats a write whose outcome is unknown, and so may leave the same value twice."""
         for siblings in cases:

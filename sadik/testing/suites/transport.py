@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from enum import StrEnum
 from functools import wraps
 from hashlib import shake_128
 from typing import Any, ClassVar, ParamSpec, cast
@@ -25,6 +26,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.env.imports import PYTHON
 from sadik.ids import NodeId
 from sadik.settings import Address
+from sadik.testing.suites.rules import checks
 
 _Arguments = ParamSpec("_Arguments")
 _LISTEN_AND_DIE = """
@@ -59,7 +61,6 @@ class End(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.stream = cast("asyncio.Transport", transport)
-        self.stream.set_protocol(self)
         self._ends.append(self)
 
     def data_received(self, data: bytes) -> None:
@@ -77,6 +78,32 @@ class End(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.is_paused = False
+
+
+class Rule(StrEnum):
+    """The rules that a transport must follow."""
+
+    CONNECTIONS = "Each connection gets its own `protocol()`, and either side may send first."
+    BYTES = "All written bytes reach the peer's `data_received` unchanged and in order."
+    EOF = "`write_eof` closes one direction only, and the peer's `eof_received` follows the last byte."
+    ABORT = (
+        "After `abort`, `is_closing` is true, `connection_lost` is called, and the peer sees the connection"
+        " end."
+    )
+    FLOW_CONTROL = (
+        "While the peer does not read, the writer gets `pause_writing`, and `get_write_buffer_size` counts "
+        "the unsent bytes."
+    )
+    PORT_0 = (
+        "For port 0, `listen` binds a free port and reports it in `sockets[0].getsockname()` of the server."
+    )
+    IN_USE = "`listen` raises `OSError` if the address is in use, and leaves that listener working."
+    UNREACHABLE = "`connect` raises `OSError` if nothing is listening."
+    REUSE = "An address can be used again after its listener has closed or its process has died."
+    INTERFACE = (
+        "The constructor accepts the keyword arguments of `Transport`, and a stream has the methods of "
+        "`asyncio.Transport`."
+    )
 
 
 class TransportSuite:
@@ -113,10 +140,11 @@ class TransportSuite:
         ends: list[End] = []
         server = await transport_named(self.name)().listen(address, lambda: End(ends))
         try:
-            yield (
-                address if address.is_settled else address.with_port(server.sockets[0].getsockname()[1]),
-                ends,
-            )
+            if not address.is_settled:
+                with checks(Rule.PORT_0):
+                    address = address.with_port(server.sockets[0].getsockname()[1])
+                    assert address.is_settled, "the server reports port 0"
+            yield address, ends
         finally:
             server.close()
             for end in ends:
@@ -143,6 +171,7 @@ class TransportSuite:
         async with self.listening(address) as listener, self.connected(*listener) as ends:
             yield ends
 
+    @checks(Rule.BYTES)
     @on_the_loop
     async def test_bytes_arrive_whole_and_in_order_in_both_directions(
         self, free: Callable[[], Address]
@@ -156,6 +185,7 @@ class TransportSuite:
             await self.until(lambda: all(len(end.received) >= len(whole) for end in ends), "all bytes arrive")
             assert [end.received == whole for end in ends] == [True, True]
 
+    @checks(Rule.CONNECTIONS, Rule.BYTES)
     @on_the_loop
     async def test_listener_may_speak_first_and_streams_stay_apart(self, free: Callable[[], Address]) -> None:
         async with self.listening(free()) as listener, AsyncExitStack() as stack:
@@ -167,6 +197,7 @@ class TransportSuite:
             )
             assert [dialling.received for dialling, _ in pairs] == [b"%d" % number for number in range(8)]
 
+    @checks(Rule.EOF)
     @on_the_loop
     async def test_end_of_one_direction_comes_after_all_its_bytes(self, free: Callable[[], Address]) -> None:
         """A node that stops ends its links in this way, so its last messages are not lost."""
@@ -179,6 +210,7 @@ class TransportSuite:
             await self.until(lambda: first.received == b"last", "the other direction still works")
 
     @pytest.mark.parametrize("side", [0, 1], ids=["dialling", "dialled"])
+    @checks(Rule.ABORT)
     @on_the_loop
     async def test_both_ends_hear_of_an_abort(self, free: Callable[[], Address], side: int) -> None:
         async with self.pair(free()) as ends:
@@ -189,6 +221,7 @@ class TransportSuite:
                 lambda: ends[side].is_lost and (other.has_eof or other.is_lost), "both hear of it"
             )
 
+    @checks(Rule.FLOW_CONTROL)
     @on_the_loop
     async def test_writer_is_paused_while_the_other_end_does_not_read(
         self, free: Callable[[], Address]
@@ -203,6 +236,15 @@ class TransportSuite:
             reader.stream.resume_reading()
             await self.until(lambda: len(reader.received) == 32 << 20 and not writer.is_paused, "it goes on")
 
+    @checks(Rule.PORT_0)
+    @on_the_loop
+    async def test_port_0_gives_each_listener_its_own_port(self, free: Callable[[], Address]) -> None:
+        async with self.listening(free()) as first, self.listening(free()) as second:
+            assert first[0] != second[0]
+            async with self.connected(*first), self.connected(*second):
+                pass
+
+    @checks(Rule.IN_USE)
     @on_the_loop
     async def test_address_that_is_taken_is_refused_and_stays_with_its_listener(
         self, free: Callable[[], Address]
@@ -216,6 +258,7 @@ class TransportSuite:
             async with self.connected(address, accepted):
                 pass
 
+    @checks(Rule.UNREACHABLE, Rule.REUSE)
     @on_the_loop
     async def test_closed_listener_is_not_reached_and_leaves_its_address(
         self, free: Callable[[], Address]
@@ -229,6 +272,7 @@ class TransportSuite:
         async with self.pair(address):
             pass
 
+    @checks(Rule.REUSE)
     @on_the_loop
     async def test_address_of_a_process_that_has_died_can_be_used_again(
         self, free: Callable[[], Address]
@@ -239,6 +283,7 @@ class TransportSuite:
         async with self.pair(Address.parse_peer(ended.stdout.splitlines()[-1])):
             pass
 
+    @checks(Rule.INTERFACE, Rule.BYTES)
     @on_the_loop
     async def test_nodes_with_the_secret_talk_and_another_stays_out(
         self, free: Callable[[], Address]
