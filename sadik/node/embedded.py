@@ -22,15 +22,13 @@ from sadik.node.coordinator.coordinator import Siblings
 from sadik.node.embedded_node import TIMEOUT_MS, EmbeddedNode, Member, run_node, wait_until_serving
 from sadik.node.environment import Environment
 from sadik.node.policies import KINDS, FailureDetector, Policies, ReadRepair, ReplicaSelection
-from sadik.parts import ENGINES, HASHES, PLACEMENTS, TRANSPORTS, Parts
+from sadik.parts import TRANSPORTS, name_parts
 from sadik.settings import UNITS, Address
 from sadik.storage.engine import Engine
 from sadik.storage.installed import opener_of
 
 __all__ = ["EmbeddedNode", "Member", "Siblings", "form_cluster", "open_node"]
 
-_CUSTOM: Final = "custom"
-"""The stored name of a hash or placement that was passed as a function."""
 _SERVER_COMPONENTS: Final = ("resp", "http", "log", "metrics")
 _SERVER_OPTIONS: Final = ("processes", "process_ports", "slow_links", "node_id", "seed_node", "secret_file")
 
@@ -134,14 +132,9 @@ async def form_cluster(
 
 def _configure(transport: type[Transport] | None, **options: Any) -> NodeConfig:
     """Name the parts that were passed as objects, and check all options before anything is written."""
-    groups = {"engine": ENGINES, "hash": HASHES, "placement": PLACEMENTS}
-    for option, group in groups.items():
-        if callable(part := options[option]):
-            # The class name keeps another engine from opening the directory. A hash has a check value.
-            name = getattr(part, "__name__", _CUSTOM).lower().strip("_") if group is ENGINES else _CUSTOM
-            options[option], groups[option] = name, group.with_part(name, part)
+    options, parts = name_parts(options)
     transports = TRANSPORTS.with_part(options["peer"].scheme, transport) if transport else TRANSPORTS
-    config = build(options, Parts(groups["engine"], groups["hash"], groups["placement"], transports))
+    config = build(options, parts._replace(transports=transports))
     opener_of(config.storage.engine, config.parts.engines)
     chosen_placement(config)
     for address in (config.peer, *config.seed_nodes):
