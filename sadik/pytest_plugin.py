@@ -38,7 +38,7 @@ def sadik_simulate(sadik_seed: int, request: pytest.FixtureRequest) -> Callable[
             if (history := getattr(error, "sadik_history", None)) is not None:
                 path = request.getfixturevalue("tmp_path") / "run.jsonl"
                 path.write_bytes(encode_run(history))
-                test = shlex.quote(request.config.cwd_relative_nodeid(request.node.nodeid))
+                test = shlex.quote(str(request.config.cwd_relative_nodeid(request.node.nodeid)))
                 error.add_note(f"replay: pytest {test} --sadik-seed={sadik_seed}")
                 error.add_note(f"timeline: sadik sim view {shlex.quote(str(path))}")
             raise

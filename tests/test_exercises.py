@@ -26,6 +26,7 @@ ANSWERS = [
     r"\(unknown\).*B > C  SETS cart \[A:2\] bread \(read repair\).*bob: bread",
     r"(?=.*\n-[^\n]*bob: error: UNAVAILABLE).*\n\+[^\n]*bob: milk",
     r"default +30 +0\s+yours +30 +30",
+    r"UnionCart, seed 1: removed items are back.*(\nCart, seed \d: correct){3}",
 ]
 """For each exercise, a pattern for the output that its answer refers to."""
 

@@ -28,7 +28,7 @@ from sadik.comms.messages import DATA, Kind, decoded, encode
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Identity
 from sadik.config import ClusterConfig
-from sadik.env.awaiting import result_of
+from sadik.env.awaiting import settle
 from sadik.env.clock import Clock
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.listeners import Listeners
@@ -266,7 +266,9 @@ class Membership:
 
     async def compute(self, work: Work) -> None:
         """Run work in the worker thread, and ignore its errors."""
-        await result_of(lambda done: self._compute(work, lambda error: done(None)))
+        made: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._compute(work, lambda error: settle(made, None))
+        await made
 
     async def plan_of(self, changes: Iterable[LayoutChange]) -> LayoutPlan:
         """Plan changes of the current layout without staging them, in the worker thread."""

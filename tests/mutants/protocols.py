@@ -114,6 +114,16 @@ PROTOCOLS = {
         "node/rebalancing/test_*.py",
         "node/test_moves_hints.py features/operations/test_rebalancing.py node/test_layout_*.py",
     ),
+    "keyspace": Protocol(
+        "node/keyspace/*.py",
+        "features/keyspace/test_listing.py features/operations/test_bucket_changes.py",
+        "sim/programs/test_operations.py features/operations/test_node_down.py",
+    ),
+    "embedding": Protocol(
+        "node/embedded*.py node/joining.py members/node_changes.py",
+        "sim/programs/test_operations.py node/test_embedded.py node/test_node.py",
+        "sim/programs/test_world.py sim/programs/test_cart.py",
+    ),
     "lifecycle": Protocol(
         "node/*.py",
         "node/test_cluster_state.py node/test_workers.py node/test_identity.py node/test_node.py "

@@ -148,7 +148,8 @@ class World:
 
     async def _live(self, story: Callable[[World], Awaitable[_Result]], timeout_s: float) -> _Result:
         task = asyncio.ensure_future(story(self))
-        await asyncio.wait([task, self._failed], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        ends: list[asyncio.Future[Any]] = [task, self._failed]
+        await asyncio.wait(ends, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         if self._failed.done():
             raise self._failed.result()
         if not task.done():
@@ -357,7 +358,7 @@ class World:
         opener = partial(open_simulated, leftovers=self._leftovers, engines=config.parts.engines)
 
         def open_watched_engine(*arguments: Any) -> Any:
-            self._recorder.watch(machine, engine := open_engine(*arguments, opener=opener))
+            self._recorder.watch(machine, engine := partial(open_engine, opener=opener)(*arguments))
             return engine
 
         environment = Environment(

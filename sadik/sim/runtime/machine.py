@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Self
+from typing import Any
 
 from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.disk import Keep
@@ -32,7 +32,7 @@ class Machine:
         self.process = Process(f"{name}.0", host)
         self.process.alive = self.is_paused = False
         self.runs = 0
-        self.on_end: Callable[[Self, bool], None] = lambda machine, whole: None
+        self.on_end: Callable[[Any, bool], None] = lambda machine, whole: None
         self._loop, self._network, self._trace = loop, network, trace
         network.names[host] = name
         self.adopt_disk(disk)

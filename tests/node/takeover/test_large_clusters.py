@@ -4,6 +4,7 @@ import pytest
 
 from benchmarks.compare.large_simulation import simulate
 from sadik.node.takeover.service import Takeover
+from sadik.sim.nodes.cluster import formed_disks
 from sadik.sim.testbed import measure, steady
 
 pytestmark = pytest.mark.deep
@@ -19,6 +20,9 @@ def test_the_views_of_a_cluster_grow_no_faster_than_its_links(monkeypatch):
     monkeypatch.setattr(Takeover, "_on_told", count)
     for nodes in (9, 18):
         counts.append(0)
+        # The two sizes form in different ways, so only their runs are compared.
+        formed_disks(steady(nodes=nodes, spares=1, partitions=256))
+        counts[-1] = 0
         simulate(nodes, print)
     assert counts[1] < 4.5 * counts[0]
 

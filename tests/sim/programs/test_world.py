@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import socket
 import subprocess
 import threading
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -239,3 +241,10 @@ def test_wrong_arguments_are_named():
     ):
         with pytest.raises(InvalidRequest, match=text):
             simulate(*arguments, **options)
+
+
+def test_the_first_program_of_the_manual_prints_what_it_says(capsys):
+    page = (Path(__file__).parents[3] / "docs" / "study" / "programs.md").read_text()
+    program = re.search(r"```py\n(.*?)```", page, re.DOTALL)[1]
+    exec(program, {})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print.*# (.*)", program)
