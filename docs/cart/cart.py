@@ -53,10 +53,9 @@ class Cart(UnionCart):
 
 
 async def shop(cart, name, kept, removed):
-    """Add items, and remove every other one. Only acknowledged changes are noted."""
     for number in range(10):
-        await asyncio.sleep(random.random())
-        with suppress(Unavailable):
+        await asyncio.sleep(random.random() / 2)
+        with suppress(Unavailable):  # Only acknowledged changes are noted.
             await cart.add(item := f"{name}{number}")
             if number % 2:
                 kept.add(item)
@@ -69,9 +68,10 @@ async def story(world, kind=Cart):
     nodes, kept, removed = [], set(), set()
     async with AsyncExitStack() as stack:
         for name, zone in {"a": "ams", "b": "ams", "c": "nyc"}.items():
-            nodes += [await stack.enter_async_context(open_node(name, zone=zone, seeds=nodes, data=name))]
+            opening = open_node(name, zone=zone, seeds=nodes, data=name, partitions=16)
+            nodes.append(await stack.enter_async_context(opening))
         await form_cluster(nodes)
-        async with world.random_faults():
+        async with world.random_faults(every_s=1):
             await asyncio.gather(*(shop(kind(node), node.id, kept, removed) for node in nodes))
         await form_cluster(nodes)
         items = await kind(nodes[0]).items()

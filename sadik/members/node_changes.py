@@ -46,6 +46,8 @@ class NodeChanges:
     async def add(self, names: set[NodeId], timeout_ms: int) -> None:
         """Return once the layout has these members, and they have their data."""
         members = self._members
+        # A stale layout could look as if nothing were left to do.
+        await members.gossip_with_all()
         if not await until(lambda: names <= members.present(), timeout_ms):
             missing = ", ".join(sorted(names - members.present()))
             raise Unavailable(
@@ -55,11 +57,10 @@ class NodeChanges:
 
     async def remove(self, names: set[NodeId], timeout_ms: int, *, force: bool) -> None:
         """Return once other nodes have the data of these. Those that are down also cease to be members."""
+        await self._members.gossip_with_all()
         if unknown := sorted(name for name in names if self._members.member(name) is None):
             raise InvalidRequest(f"not in the cluster of node {self._members.me}: {', '.join(unknown)}")
         await self._change("leave", names, timeout_ms, force=force)
-        self._forget(names)
-        await self._members.gossip_with_all()
 
     async def retry(self, commit: Callable[[], Awaitable[None]], timeout_ms: int) -> None:
         """Run a commit between two rebalancings. Repeat it if it loses to another, or nodes are missing."""
@@ -95,6 +96,7 @@ class NodeChanges:
             if not self._missing(action, names):
                 break
             await self.retry(partial(self._commit, action, names, force=force), timeout_ms)
+        self._forget(names)
         await self._sync_layout()
         await self._members.gossip_with_all()
 

@@ -19,7 +19,7 @@ Operations (FORWARD)::
     0   count             u32, at least 1
     4   timeout_ms        u32: the request's remaining time
     8   layout            u64: mark of the layout that the sender chose the receiver by
-    16  kinds             u8 each: GET 0, SET 1, LOOK 4, DELETE 5 (``batch``)
+    16  kinds             u8 each, as in ``batch``
     ..  digests
     ..  ttl_ms            i64 each, -1 for none
     ..  name lengths      u32 each

@@ -42,12 +42,12 @@ class ProgramMachine(Machine):
     ready: asyncio.Future[None]
     ended: asyncio.Future[None]
 
-    def start(self, on_error: Callable[[BaseException], None]) -> None:
+    def start(self) -> None:
         assert self.program is not None
         self._begin_run()
         self.is_ready = False
         self.ready, self.ended = self._loop.create_future(), self._loop.create_future()
-        self._loop.spawn(self.process, self._run(self.program, on_error))
+        self._loop.spawn(self.process, self._run(self.program))
 
     def report_ready(self) -> None:
         self.is_ready = True
@@ -61,14 +61,14 @@ class ProgramMachine(Machine):
             raise Unavailable(f"{self.name} has crashed while it started")
         ready.result()
 
-    async def _run(self, program: Program, on_error: Callable[[BaseException], None]) -> None:
+    async def _run(self, program: Program) -> None:
         try:
             await program()
         except Abandoned:
             raise
         except BaseException as error:  # noqa: BLE001  The story gets it.
             error.add_note(f"on the simulated machine {self.name}")
-            on_error(error)
+            self._loop.call_exception_handler({"message": "a program has failed", "exception": error})
         self._end_run(silent=False)
 
     def _end_run(self, *, silent: bool, whole: bool = False) -> None:
@@ -82,15 +82,14 @@ class SimulatedNode:
 
     _node: EmbeddedNode
 
-    def __init__(self, machine: ProgramMachine, journal: Journal, node: EmbeddedNode | None = None) -> None:
-        self._machine, self._journal, self._process, self._ended = (
-            machine,
-            journal,
-            machine.process,
-            machine.ended,
-        )
-        if node is not None:
-            self._node = node
+    def __init__(self, machine: ProgramMachine, journal: Journal) -> None:
+        self._machine, self._journal = machine, journal
+        self._process, self._ended = machine.process, machine.ended
+
+    def attach(self, node: EmbeddedNode) -> EmbeddedNode:
+        """Stand for the node of the machine's current run. Returns this proxy."""
+        self._node, self._process, self._ended = node, self._machine.process, self._machine.ended
+        return cast("EmbeddedNode", self)
 
     def __repr__(self) -> str:
         return f"<simulated node {self._machine.name}>"
@@ -124,16 +123,17 @@ class StoryNode(SimulatedNode):
     """A node that the story has opened. It is the program of its machine, and stays valid over restarts."""
 
     def __init__(self, machine: ProgramMachine, journal: Journal, opener: Opener) -> None:
-        self._machine, self._journal, self._opener = machine, journal, opener
-        self._closing = asyncio.Event()
+        self._opener, self._closing = opener, asyncio.Event()
         machine.program = self._serve
+        machine.start()
+        super().__init__(machine, journal)
 
     async def _serve(self) -> None:
         machine = self._machine
         self._closing = asyncio.Event()
         try:
             async with self._opener() as node:
-                self._node, self._process, self._ended = node, machine.process, machine.ended
+                self.attach(node)
                 machine.on_end = lambda *_: setattr(node.readiness, "is_open", False)
                 machine.report_ready()
                 await self._closing.wait()

@@ -137,9 +137,7 @@ class World:
         self._closed: set[tuple[str, str]] = set()
         self._leftovers = ExitStack()
         self._failed: asyncio.Future[BaseException] = loop.create_future()
-        loop.set_exception_handler(
-            lambda _, context: self._fail(context.get("exception") or SimulationError(context["message"]))
-        )
+        loop.set_exception_handler(self._on_error)
 
     @property
     def now_s(self) -> float:
@@ -156,9 +154,9 @@ class World:
             raise SimulationError(f"the story has not ended after timeout_s={timeout_s:g} of virtual time")
         return task.result()
 
-    def _fail(self, error: BaseException) -> None:
+    def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if not self._failed.done():
-            self._failed.set_result(error)
+            self._failed.set_result(context.get("exception") or SimulationError(context["message"]))
 
     # Sites and links.
 
@@ -236,12 +234,15 @@ class World:
             machine.program = None
 
         machine.program = run_program
-        machine.start(self._fail)
+        machine.start()
 
     def crash(self, side: Side, *, power_cut: bool = False) -> None:
         """Kill nodes, or all of a site, as SIGKILL does. A power cut also loses unsynced writes."""
         for machine in self._running(side):
-            machine.power_cut(self._rng) if power_cut else machine.kill()
+            if power_cut:
+                machine.power_cut(self._rng)
+            else:
+                machine.kill()
 
     async def restart(self, side: Side, *, wipe: bool = False) -> None:
         """Start nodes again with the same arguments and address, after a crash of those that still run.
@@ -258,7 +259,7 @@ class World:
             if wipe:
                 machine.wipe()
                 self.history.add(Fault("wiped", self._now_ms(), self._now_ms(), (machine.name,)))
-            machine.start(self._fail)
+            machine.start()
         for machine in machines:
             await machine.wait_until_ready()
 
@@ -323,7 +324,7 @@ class World:
         if (machine := self._machines.get(self._network.names.get(host, ""))) is not None:
             self._place(machine, machine.site or config.zone)
             async with self._open(machine, config, registry, policies, join_timeout_ms) as node:
-                yield cast("EmbeddedNode", SimulatedNode(machine, self._journal, node))
+                yield SimulatedNode(machine, self._journal).attach(node)
             return
 
         @asynccontextmanager
@@ -339,7 +340,6 @@ class World:
 
         own = self._free_machine(str(config.node_id), config.zone)
         story_node = StoryNode(own, self._journal, reopen)
-        own.start(self._fail)
         try:
             await own.wait_until_ready()
             yield cast("EmbeddedNode", story_node)

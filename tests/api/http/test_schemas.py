@@ -7,9 +7,9 @@ from typing import TypedDict
 
 import msgspec
 
-from sadik.api import properties
 from sadik.api.http import HttpLimits, documents, openapi
 from sadik.api.http.schemas import PLACE, schemas
+from sadik.node.buckets import property_documents as properties
 from tests.api.openapi_checker import Checker
 from tests.node.cluster import cluster, run
 
