@@ -41,6 +41,7 @@ FOREIGN_OPTIONS = {
     *("--system", "--now", "--no-block", "--from-literal"),  # useradd, systemctl, kubectl
     *("--laws", "--exact", "--mutant", "--scenario", "--line", "--number", "--test"),  # tools in tests/
     *("--protocol", "--count", "--draw", "--list"),
+    *("--sadik-seed", "--sadik-seeds"),  # pytest
     *("--force-reinstall", "--no-index", "--find-links"),  # pip
 }
 
