@@ -97,7 +97,6 @@ class NodeChanges:
                 break
             await self.retry(partial(self._commit, action, names, force=force), timeout_ms)
         self._forget(names)
-        await self._sync_layout()
         await self._members.gossip_with_all()
 
     def _missing(self, action: Action, names: set[NodeId]) -> list[LayoutChange]:

@@ -173,7 +173,7 @@ async def test_a_second_node_ends_the_immediate_purging_of_tombstones():
         node.store.horizon = 0
         node.collect()
         assert (node.store.horizon > node.hybrid.limit(), node.store.trees) == (True, None)
-        synced, horizons = spy(node.cluster_state, "sync_layout"), []
+        synced, horizons = spy(node._node_changes, "_sync_layout"), []
         node.members.subscribe(lambda view: horizons.append(node.store.horizon))
         await node.add_nodes("n2")
         synced.assert_called_once()
