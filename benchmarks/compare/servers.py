@@ -191,7 +191,7 @@ def sadik(
         yield [base_port + 10 * number for number in range(nodes)], [int(child) for child in children]
     finally:
         demo.terminate()
-        demo.wait(60)
+        demo.communicate(timeout=60)
 
 
 def resident_bytes(pid: int) -> int:
