@@ -36,7 +36,7 @@ class Commits:
         is_stored: This node has stored the state for its next start.
     Attributes:
         takes_turns: A commit first needs the vote of the first live node. So programs that commit at all
-            nodes at once cannot split the votes, and wait until these expire.
+            nodes at once cannot split the votes, which would block them all until the votes expire.
     """
 
     def __init__(

@@ -129,7 +129,7 @@ class Shape:
 
     @property
     def is_large(self) -> bool:
-        """Whether the layout has at least ``LARGE_NODES`` nodes."""
+        """True if the layout has at least ``LARGE_NODES`` nodes."""
         return self.nodes >= LARGE_NODES
 
     @property

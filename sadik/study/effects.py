@@ -43,7 +43,7 @@ def why_not_comparable(setting: Setting, name: str) -> str:
 
 
 def _is_calm(setting: Setting) -> bool:
-    """Whether the layout stays the same, and nothing can stop or demote a node."""
+    """Return True if the layout stays the same, and nothing can stop or demote a node."""
     link = setting.link
     return not (
         setting.faults

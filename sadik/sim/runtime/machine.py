@@ -39,7 +39,7 @@ class Machine:
 
     @property
     def alive(self) -> bool:
-        """Whether the process exists, paused or not."""
+        """True while the process exists, paused or not."""
         return self.process.alive
 
     def adopt_disk(self, disk: SimFiles) -> None:
