@@ -9,12 +9,14 @@ once, as if the data were many times larger than the page cache. The directory m
 from __future__ import annotations
 
 import argparse
+import ctypes
 import os
 import random
 import statistics
 import time
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -28,12 +30,30 @@ LOADS = ((0, 1), (1, 1), (8, 1), (1, 100))
 """The clients of cold keys, and the keys of each request."""
 
 
-def drop_from_page_cache(directory: str) -> None:
-    """Drop the pages of a node's log, except those that the node has read through its maps."""
+def drop_from_page_cache(directory: str | Path, pid: int = 0) -> None:
+    """Drop the pages of a node's log. Those that the node has mapped go only if its process is given."""
     for path in Path(directory).rglob("*.segment"):
-        with path.open("rb") as file:
+        with suppress(FileNotFoundError), path.open("rb") as file:
             os.fdatasync(file.fileno())
+            if pid:
+                _page_out(pid, path)
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def _page_out(pid: int, path: Path) -> None:
+    """Call ``process_madvise(MADV_PAGEOUT)`` for a file's maps. That needs Linux 5.10 and root."""
+    word, handle = ctypes.c_size_t, os.pidfd_open(pid)
+    for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+        if line.endswith(str(path)):
+            first, stop = (int(address, 16) for address in line.split()[0].split("-"))
+            span = (word * 2)(first, stop - first)
+            ctypes.CDLL(None).syscall(word(440), word(handle), span, word(1), word(21), word(0))
+    os.close(handle)
+
+
+def read_bytes(pid: int) -> int:
+    """The bytes that a process has read from disks."""
+    return int(Path(f"/proc/{pid}/io").read_text().split("\nread_bytes: ")[1].split()[0])
 
 
 def read(port: int, keys: Sequence[int], count: int, pause_s: float = 0) -> list[float]:

@@ -16,8 +16,8 @@ from sadik.env.entropy import SystemEntropy
 from sadik.kernels import digest, packets, versions
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.data.store import Store
-from sadik.node.data.trees import Trees
 from sadik.node.rebalancing.copy_source import PAGE_BYTES, PAGE_KEYS
+from sadik.sim.nodes.roots import built_trees
 from sadik.storage.log_engine import LogEngine
 
 LAST = b"\xff" * 16
@@ -35,9 +35,7 @@ def store_on(path: Path) -> Store:
         horizon=0,
         clock_offset_max_ms=500,
     )
-    store.trees = trees = Trees(10)
-    while trees.build_step(engine, store.buckets):
-        pass
+    store.trees = built_trees(engine, store.buckets, 10)
     return store
 
 

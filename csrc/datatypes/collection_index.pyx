@@ -77,10 +77,6 @@ cpdef bytes score_text(double score):
     return text_of_score(score)
 
 
-cdef enum:
-    BULK_ELEMENTS = 2048
-
-
 cdef int compare_on_disk(
     void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought
 ) noexcept with gil:
@@ -233,7 +229,7 @@ cdef class CollectionIndex:
         return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:one.value_length]
 
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
-        """Refuse a read of too many bytes, before it takes their memory. Announce one of many elements."""
+        """Refuse a read of too many bytes, before it takes their memory. Announce the elements on disk."""
         cdef Py_ssize_t i, size = 0
         cdef uint64_t low
         for i in range(count if self.disk_bytes > self.read_bytes_max else 0):
@@ -241,13 +237,13 @@ cdef class CollectionIndex:
             if elements[i].flags & part:
                 size += elements[i].value_length or elements[i].name_length
                 self.check_size(size)
-        if count > BULK_ELEMENTS and self.disk_bytes and hasattr(self.read, "expect"):
+        if self.disk_bytes and hasattr(self.read, "expect"):
             lows = []
             for i in range(count):
                 if elements[i].flags & part:
                     low = swap_bytes64(elements[i].low)
                     lows.append((<const char*>&low)[:8])
-            if len(lows) > BULK_ELEMENTS:
+            if lows:
                 self.read.expect(lows)
         return 0
 

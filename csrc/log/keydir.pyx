@@ -10,7 +10,6 @@ from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcpy, memset
-from posix.mman cimport POSIX_MADV_WILLNEED, mincore, posix_madvise
 
 from buffers cimport acquire
 from tuples cimport named_tuple
@@ -19,22 +18,21 @@ from keydir_read cimport (
     read_header, read_headers, read_name_and_body, read_page,
 )
 from keydir_table cimport (
-    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, Crowd, Slot, Table, bit_length, byteswap64, close_gap, holds, insert,
-    length_class, prefetch, prefetch_distance, prefetch_slots, rebuild, seek, shrink_table, slot_bytes, table_bytes,
+    SLOT_DEAD, SLOT_REMOVED, SLOT_UNREADABLE, SLOT_UNSCANNED, Crowd, Slot, Table, bit_length, byteswap64, close_gap,
+    holds, insert, length_class, prefetch, prefetch_distance, prefetch_slots, rebuild, seek, shrink_table, slot_bytes,
+    table_bytes,
 )
 from record cimport (
     FLAG_DEAD_, FLAG_REMOVED_, FLAG_STEP_, FLAG_SYSTEM_, FLAG_UNREADABLE_, RECORD_HEADER, RECORD_SEQ_MAX, crc32c_prepare,
     index_entry, record_bytes, record_flags, record_header, record_name_length, record_salt, record_salt_set,
 )
 
-from mmap import PAGESIZE
 from typing import NamedTuple
 
 from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import ReadBatch
 
 cdef object READ_BATCH = ReadBatch
-cdef size_t PAGE_MASK = ~<size_t>(PAGESIZE - 1)
 
 crc32c_prepare()
 
@@ -47,13 +45,8 @@ cdef enum:
     SPACES_MAX = 65535
     WINDOW = 32
     PREFETCHED_BYTES_MAX = 384
-    # A record of this size is requested from the disk at once, and not page by page.
-    LARGE_BYTES = 16384
     SKIPS_PER_LOOK = 128
-    # A block of 128 KiB is read ahead if so many records of one call are in it.
-    BLOCK_BITS = 17
-    BLOCK_RECORDS = 4
-    BLOCKS_COUNTED = 64
+    BLOCK_BITS = 12
     # The leading bits divide the digests into equal stretches. A scan of one space skips the stretches without its
     # keys.
     STRETCH_BITS = 10
@@ -64,8 +57,10 @@ cdef struct Segment:
     const uint8_t* base
     uint64_t room       # bytes of the map
     uint64_t size       # bytes that may be touched
+    uint8_t* cached     # a bit for each block that is known to be in the page cache; NULL: all are
     record_salt salt
     int64_t records     # slots that point here
+    int64_t unscanned   # those of them that the full scan has not reached
     int64_t live_bytes  # by length class
     uint64_t dead_seq_min  # smallest number of a record here that a newer one replaced
     bint attached
@@ -117,7 +112,8 @@ cdef class Keydir:
     cdef uint32_t sweeping
     cdef uint32_t unshrunk  # tables that `shrink` has not looked at since a key went
     cdef uint32_t shrinking
-    cdef list views
+    cdef uint32_t marking   # the next table that `mark_unscanned` marks; 0 outside that pass
+    cdef list views         # by handle: the view, its `residency`, and the buffer of its bitmap
     cdef dict space_index
     cdef list spaces_free
     cdef readonly int removed
@@ -160,7 +156,7 @@ cdef class Keydir:
 
     # Segments
 
-    def attach(self, view, salt, uint64_t size):
+    def attach(self, view, salt, uint64_t size, residency=None):
         cdef Py_buffer salt_view
         cdef uint32_t handle
         cdef uint32_t room
@@ -169,6 +165,9 @@ cdef class Keydir:
         held = memoryview(view)
         if size > <uint64_t>held.nbytes:
             raise ValueError(f"size {size} reaches beyond the view of {held.nbytes} bytes")
+        cdef bytearray cached = None if residency is None else residency.cached
+        if cached is not None and len(cached) << (BLOCK_BITS + 3) < held.nbytes:
+            raise ValueError("the bitmap of cached blocks is too short")
         for handle in range(self.segments_room):
             if not self.segments[handle].attached:
                 break
@@ -193,18 +192,19 @@ cdef class Keydir:
         PyBuffer_Release(&bytes_view)
         self.segments[handle].room = held.nbytes
         self.segments[handle].size = size
-        self.segments[handle].records = 0
+        self.segments[handle].cached = NULL if cached is None else <uint8_t*>PyByteArray_AS_STRING(cached)
+        self.segments[handle].records = self.segments[handle].unscanned = 0
         self.segments[handle].live_bytes = 0
         self.segments[handle].dead_seq_min = RECORD_SEQ_MAX
         self.segments[handle].attached = True
-        self.views[handle] = held
+        self.views[handle] = held, residency, None if cached is None else memoryview(cached)
         return handle
 
     def detach(self, uint32_t segment):
         self.check_segment(segment)
         if self.segments[segment].records:
             raise ValueError(f"{self.segments[segment].records} keys still point to segment {segment}")
-        view = self.views[segment]
+        view = self.views[segment][0]
         self.segments[segment].attached = False
         self.views[segment] = None
         return view
@@ -379,6 +379,7 @@ cdef class Keydir:
     cdef inline void uncount(self, const Slot* slot) noexcept nogil:
         """Take a slot out of the sums of its segment and space."""
         self.segments[slot.segment].records -= 1
+        self.segments[slot.segment].unscanned -= slot.meta & SLOT_UNSCANNED != 0
         self.segments[slot.segment].live_bytes -= slot_bytes(slot)
         self.spaces[slot.space].slots -= 1
         if not slot.meta & (SLOT_DEAD | SLOT_REMOVED):
@@ -395,6 +396,7 @@ cdef class Keydir:
 
     cdef inline void recount(self, const Slot* slot) noexcept nogil:
         self.segments[slot.segment].records += 1
+        self.segments[slot.segment].unscanned += slot.meta & SLOT_UNSCANNED != 0
         self.segments[slot.segment].live_bytes += slot_bytes(slot)
         self.spaces[slot.space].slots += 1
         self.spaces[slot.space].stretches[slot.high >> 60] |= <uint64_t>1 << (slot.high >> 54 & 63)
@@ -478,6 +480,8 @@ cdef class Keydir:
                 self.filled += 1
             slot = insert(table, high, low)
             self.keys_ += 1
+            if self.marking:
+                flags |= SLOT_UNSCANNED
         else:
             seq = slot.meta >> 16
             # The first copy of a record stays, unless only the second one is readable.
@@ -488,6 +492,7 @@ cdef class Keydir:
                 return 0
             space = self.space_of(entry.space)
             left = slot.space
+            flags |= slot.meta & SLOT_UNSCANNED
             self.uncount(slot)
         slot.high = high
         slot.low = low
@@ -521,6 +526,11 @@ cdef class Keydir:
         cdef index_entry entry
         if base + size > self.segments[segment].room or base + size > 0x100000000:
             raise ValueError(f"records up to {base + size} reach beyond segment {segment}")
+        cdef uint8_t* cached = self.segments[segment].cached
+        cdef uint64_t block
+        if cached != NULL and size:
+            for block in range(base >> BLOCK_BITS, ((base + size - 1) >> BLOCK_BITS) + 1):
+                cached[block >> 3] |= 1 << (block & 7)
         while at < size:
             if at == ahead:
                 ahead = self.prefetch_records(data, at, size)
@@ -749,49 +759,120 @@ cdef class Keydir:
             slot.meta |= SLOT_UNREADABLE
         return slot != NULL
 
-    cdef void read_ahead(self, const uint8_t* digests, Py_ssize_t count) noexcept nogil:
-        """Ask the system for the blocks of the log that hold several of some keys.
+    # The full scan
 
-        Keys that expire together were written together. On a cold disk each would wait for its own page.
-        """
-        cdef size_t blocks[BLOCKS_COUNTED]
-        cdef uint32_t hits[BLOCKS_COUNTED]
-        cdef uint64_t halves[2]
-        cdef size_t block, at
-        cdef Py_ssize_t i
+    def mark_unscanned(self, uint32_t table, uint64_t slots):
+        cdef uint64_t place, looked = 0
         cdef Slot* slot
-        memset(blocks, 0xff, sizeof(blocks))
+        while table < self.partitions and looked <= slots:
+            for place in range(self.tables[table].allocated):
+                slot = &self.tables[table].slots[place]
+                if slot.meta and not slot.meta & SLOT_UNSCANNED:
+                    slot.meta |= SLOT_UNSCANNED
+                    self.segments[slot.segment].unscanned += 1
+            looked += self.tables[table].allocated
+            table += 1
+        self.marking = table if table < self.partitions else 0
+        return self.marking
+
+    def count_unscanned(self, uint32_t segment):
+        self.check_segment(segment)
+        return self.segments[segment].unscanned
+
+    def are_unscanned(self, digests):
+        cdef bytes packed = bytes(digests)
+        cdef Py_ssize_t i, count = len(packed) // 16
+        cdef bytearray marks = bytearray(count)
+        cdef Slot* slot
         for i in range(count):
-            if i + 8 < count:
-                self.prefetch_key(digests + 16 * (i + 8))
-            memcpy(halves, digests + 16 * i, 16)
-            slot = self.find_slot(byteswap64(halves[0]), byteswap64(halves[1]))
+            slot = self.slot_at(PyBytes_AS_STRING(packed), i, count, 16)
+            marks[i] = self.marking != 0 or (slot != NULL and slot.meta & SLOT_UNSCANNED != 0)
+        return marks
+
+    def mark_scanned(self, digests):
+        cdef bytes packed = bytes(digests)
+        cdef Py_ssize_t i, count = len(packed) // 16
+        cdef Slot* slot
+        for i in range(count):
+            slot = self.slot_at(PyBytes_AS_STRING(packed), i, count, 16)
+            if slot != NULL and slot.meta & SLOT_UNSCANNED:
+                slot.meta &= ~<uint64_t>SLOT_UNSCANNED
+                self.segments[slot.segment].unscanned -= 1
+
+    def unscanned_in(self, uint32_t segment, entries):
+        cdef bytes packed = bytes(entries)
+        cdef const index_entry* lines = <const index_entry*>PyBytes_AS_STRING(packed)
+        cdef Py_ssize_t i, count = len(packed) // sizeof(index_entry)
+        cdef Slot* slot
+        cdef list found = []
+        for i in range(count):
+            slot = self.slot_at(<const char*>lines, i, count, sizeof(index_entry))
+            if slot != NULL and slot.meta & SLOT_UNSCANNED and slot.segment == segment and slot.offset == lines[i].offset:
+                found.append(digest_of(slot))
+        return found
+
+    def unscanned_after(self, after, Py_ssize_t count):
+        cdef Range walk
+        cdef Slot* slot = NULL
+        cdef Py_ssize_t looked = 0
+        cdef list found = []
+        self.open_range(&walk, after, b"\xff" * 16, count)
+        while looked < count * SKIPS_PER_LOOK:
+            slot = self.next_slot(&walk)
             if slot == NULL:
-                continue
-            block = <size_t>(self.segments[slot.segment].base + slot.offset) >> BLOCK_BITS
-            at = block % BLOCKS_COUNTED
-            hits[at] = hits[at] + 1 if blocks[at] == block else 1
-            blocks[at] = block
-            if hits[at] == BLOCK_RECORDS:
-                posix_madvise(<void*>(block << BLOCK_BITS), 1 << BLOCK_BITS, POSIX_MADV_WILLNEED)
+                return found, b""
+            if slot.meta & SLOT_UNSCANNED:
+                found.append(digest_of(slot))
+            looked += SKIPS_PER_LOOK if slot.meta & SLOT_UNSCANNED else 1
+        return found, digest_of(slot)
+
+    cdef Slot* slot_at(self, const char* items, Py_ssize_t i, Py_ssize_t count, Py_ssize_t size) noexcept nogil:
+        """The slot of item `i` of an array whose items begin with a digest. Prefetches that of a later item."""
+        cdef uint64_t halves[2]
+        if i + 8 < count:
+            self.prefetch_key(items + size * (i + 8))
+        memcpy(halves, items + size * i, 16)
+        return self.find_slot(byteswap64(halves[0]), byteswap64(halves[1]))
+
+    # Reading
+
+    def check_cached(self, digests):
+        cdef bytes packed = bytes(digests)
+        cdef Py_ssize_t i, count = len(packed) // 16
+        cdef Slot* slot
+        for i in range(count):
+            slot = self.slot_at(PyBytes_AS_STRING(packed), i, count, 16)
+            if slot != NULL and not self.is_garbage(slot):
+                self.may_read(slot)
+
+    cdef inline bint may_read(self, const Slot* slot) except -1:
+        """False if a record is known to be unreadable, or if its segment's residency refuses the read."""
+        cdef Segment* segment = &self.segments[slot.segment]
+        cdef uint64_t block, length
+        if slot.meta & SLOT_UNREADABLE or slot.meta >> 16 < self.doubt_below \
+                or slot.offset > segment.size or segment.size - slot.offset < RECORD_HEADER:
+            return False
+        if segment.cached == NULL:
+            return True
+        length = min(<uint64_t>slot_bytes(slot), segment.size - slot.offset)
+        # The length is rounded up, so its last 128th may belong to other records.
+        for block in range(slot.offset >> BLOCK_BITS, ((slot.offset + length - (length >> 7) - 1) >> BLOCK_BITS) + 1):
+            if not segment.cached[block >> 3] >> (block & 7) & 1:
+                return bool(self.views[slot.segment][1].admit(slot.offset, length, digest_of(slot)))
+        return True
 
     def entries(self, digests, Py_ssize_t bytes_max=(1 << 30) - 1):
         cdef Py_buffer view
-        cdef uint64_t high, low
         cdef Py_ssize_t i, taken = 0
         cdef Slot* slot
         cdef tuple entry
         cdef list found = []
         acquire(digests, &view, 0, "digests")
         try:
-            if view.len >= 16 * WINDOW:
-                self.read_ahead(<const uint8_t*>view.buf, view.len // 16)
             for i in range(view.len // 16):
                 if taken >= bytes_max:
                     break
-                memcpy(&high, <const uint8_t*>view.buf + 16 * i, 8)
-                memcpy(&low, <const uint8_t*>view.buf + 16 * i + 8, 8)
-                slot = self.find_slot(byteswap64(high), byteswap64(low))
+                slot = self.slot_at(<const char*>view.buf, i, view.len // 16, 16)
                 if slot != NULL and not self.is_garbage(slot):
                     entry = self.entry(slot)
                     found.append(entry)
@@ -800,6 +881,15 @@ cdef class Keydir:
             return found
         finally:
             PyBuffer_Release(&view)
+
+    def keys_after(self, after, Py_ssize_t count):
+        cdef Range walk
+        cdef Slot* slot
+        cdef list found = []
+        self.open_range(&walk, after, b"\xff" * 16, count)
+        while len(found) < count and (slot := self.next_slot(&walk)) != NULL:
+            found.append((digest_of(slot), self.spaces[slot.space].number))
+        return found
 
     def entries_of(self, uint32_t segment):
         cdef uint32_t i
@@ -815,11 +905,10 @@ cdef class Keydir:
         found.sort()
         return found
 
-    cdef inline bint aim(self, const Slot* slot, Probe* probe) noexcept nogil:
-        """Point a probe at a slot's record; False when no header fits there."""
+    cdef inline bint aim(self, const Slot* slot, Probe* probe) except -1:
+        """Point a probe at a slot's record; False if that must not be read."""
         cdef Segment* segment = &self.segments[slot.segment]
-        if slot.meta & SLOT_UNREADABLE or slot.meta >> 16 < self.doubt_below \
-                or slot.offset > segment.size or segment.size - slot.offset < RECORD_HEADER:
+        if not self.may_read(slot):
             return False
         probe.record = segment.base + slot.offset
         probe.room = segment.size - slot.offset
@@ -912,7 +1001,7 @@ cdef class Keydir:
         self.plans_room = count
         return 0
 
-    cdef void plan(self, const uint8_t* digests, Py_ssize_t first, Py_ssize_t stop) noexcept nogil:
+    cdef int plan(self, const uint8_t* digests, Py_ssize_t first, Py_ssize_t stop) except -1:
         """Find the records of a window of keys: prefetch all slots, then read each slot and prefetch its record."""
         cdef Py_ssize_t i
         cdef Plan* plan
@@ -942,20 +1031,21 @@ cdef class Keydir:
                     plan.status = ABSENT
                 continue
             self.aim_plan(plan)
+        return 0
 
-    cdef inline void aim_plan(self, Plan* plan) noexcept nogil:
+    cdef inline int aim_plan(self, Plan* plan) except -1:
         """Point a plan at its slot's record, and prefetch the record."""
         cdef Segment* segment = &self.segments[plan.slot.segment]
         plan.status = ERROR
-        if plan.slot.meta & SLOT_UNREADABLE or plan.slot.meta >> 16 < self.doubt_below \
-                or plan.slot.offset > segment.size or segment.size - plan.slot.offset < RECORD_HEADER:
-            return
+        if not self.may_read(plan.slot):
+            return 0
         plan.status = STORED
         plan.record = segment.base + plan.slot.offset
         plan.room = segment.size - plan.slot.offset
         plan.salt = &segment.salt
         plan.offset = plan.slot.offset
         prefetch_record(plan.record, plan.slot)
+        return 0
 
     cdef tuple read_planned(self, Py_ssize_t count, const uint8_t* digests, int64_t bytes_max):
         cdef BatchWork work
@@ -1150,10 +1240,10 @@ cdef class Keydir:
         cdef Py_ssize_t first, i, planned = 0, looked = 0, skipped = 0
         cdef int64_t names = 0, values = 0
         cdef uint64_t reached[2]
-        cdef bint more = True, has_waited = False
+        cdef bint more = True
         heads.plans = self.plans
         heads.digests = <const uint8_t*>PyByteArray_AS_STRING(digests)
-        while more and not has_waited and looked < count and names + values < bytes_max:
+        while more and looked < count and names + values < bytes_max:
             first = planned
             while looked < count and planned < first + WINDOW:
                 slot = self.next_slot(walk)
@@ -1173,12 +1263,6 @@ cdef class Keydir:
                 self.plans[planned].slot = slot
                 self.aim_plan(&self.plans[planned])
                 planned += 1
-            if planned - first == WINDOW and self.plans[first].status == STORED and is_cold(self.plans[first].record):
-                # The disk reads the window in parallel. The page ends here, which bounds its time.
-                has_waited = True
-                for i in range(first, planned):
-                    if self.plans[i].status == STORED:
-                        request_record(self.plans[i].record, self.plans[i].slot)
             heads.first = first
             heads.stop = planned
             while guard_run(read_headers, &heads) != 0:
@@ -1281,28 +1365,10 @@ cdef bytes digest_of(const Slot* slot):
     return (<uint8_t*>halves)[:16]
 
 
-cdef inline bint is_cold(const uint8_t* record) noexcept nogil:
-    """True if the page cache lacks an address of a map."""
-    cdef unsigned char resident = 1
-    mincore(<void*>(<size_t>record & PAGE_MASK), 1, &resident)
-    return not resident & 1
-
-
-cdef void request_record(const uint8_t* record, const Slot* slot) noexcept nogil:
-    """Start reading a record from the disk. The system cuts a request to its read-ahead size."""
-    cdef size_t first = <size_t>record & PAGE_MASK, stop = <size_t>record + slot_bytes(slot)
-    while first < stop:
-        posix_madvise(<void*>first, min(stop - first, <size_t>1 << BLOCK_BITS), POSIX_MADV_WILLNEED)
-        first += 1 << BLOCK_BITS
-
-
 cdef inline void prefetch_record(const uint8_t* record, const Slot* slot) noexcept nogil:
     """Prefetch the header and the first bytes of a record, so that their cache misses overlap."""
     cdef size_t line = <size_t>record & ~<size_t>63
     cdef size_t stop = <size_t>record + min(slot_bytes(slot), <int64_t>PREFETCHED_BYTES_MAX)
-    # The first page may be cached for the sake of the previous record.
-    if slot_bytes(slot) >= LARGE_BYTES and is_cold(record + slot_bytes(slot) // 2):
-        request_record(record, slot)
     while line < stop:
         prefetch(<const void*>line)
         line += 64

@@ -37,6 +37,7 @@ cdef enum:
     SLOT_DEAD = 1
     SLOT_UNREADABLE = 2
     SLOT_REMOVED = 4
+    SLOT_UNSCANNED = 8
     GALLOP_AFTER = 24
     HOMES_BITS = 3      # eight homes share a noted distance
     DISTANCE_BITS = 2   # a noted distance counts four slots

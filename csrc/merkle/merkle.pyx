@@ -4,8 +4,8 @@
 # each. A stale node has only stale ancestors: so marking stops at the first stale node, and a refresh finds
 # its work by walking down stale nodes only.
 #
-# A forest holds the tree of each partition, and knows how far each is built. It counts every write of the node, so it
-# changes the fields of its trees directly. That is why both classes are in one file of over 600 lines.
+# A forest holds the tree of each partition. It counts every write of the node, so it changes the fields of its trees
+# directly.
 
 from cython cimport final
 from cpython.buffer cimport PyBuffer_Release
@@ -360,10 +360,6 @@ cdef extern from *:
 
 
 cdef enum:
-    UNBUILT = 0
-    BEGUN = 1           # being built, and no digest of it is counted yet
-    BUILDING = 2        # being built: digests up to the cursor are counted
-    BUILT = 3
     PARTITION_BITS_MAX = 16
     AHEAD = 16
 
@@ -379,14 +375,6 @@ cdef class Forest:
         self.leaf_bit_count = leaf_bits
         self.missing = <Py_ssize_t>1 << partition_bits
         self.trees = [None] * self.missing
-        self.states = <uint8_t*>calloc(self.missing, 1)
-        self.cursors = <uint64_t*>calloc(self.missing, 16)
-        if self.states == NULL or self.cursors == NULL:
-            raise MemoryError()
-
-    def __dealloc__(self):
-        free(self.states)
-        free(self.cursors)
 
     @property
     def partition_bits(self):
@@ -418,66 +406,6 @@ cdef class Forest:
         finally:
             PyBuffer_Release(&digest_view)
 
-    def begin(self, Py_ssize_t partition):
-        self.check_partition(partition)
-        self.drop(partition)
-        self.states[partition] = BEGUN
-
-    def extend(self, Py_ssize_t partition, last, Py_ssize_t count, digests, fingerprints):
-        self.check_being_built(partition)
-        check_count(count)
-        cdef Py_buffer last_view, digest_view, print_view
-        cdef uint64_t high, low
-        cdef Tree tree
-        acquire(last, &last_view, 0, "last")
-        try:
-            if last_view.len != DIGEST:
-                raise ValueError(f"last has {last_view.len} bytes, must have {DIGEST}")
-            high = big_endian(<const uint8_t*>last_view.buf)
-            low = big_endian(<const uint8_t*>last_view.buf + 8)
-        finally:
-            PyBuffer_Release(&last_view)
-        if self.partition_of(high) != partition:
-            raise ValueError(f"last is not of partition {partition}")
-        if self.states[partition] == BUILDING and not is_above(high, low, self.cursors + 2 * partition):
-            raise ValueError("last is not above what is counted already")
-        acquire(digests, &digest_view, count * DIGEST, "digests")
-        try:
-            acquire(fingerprints, &print_view, count * LEAF, "fingerprints")
-            try:
-                self.check_page(partition, high, low, count, <const uint8_t*>digest_view.buf)
-                if count:
-                    tree = self.grow(partition)
-                    tree.change_many(
-                        count, <const uint8_t*>digest_view.buf, NULL, <const uint8_t*>print_view.buf
-                    )
-            finally:
-                PyBuffer_Release(&print_view)
-        finally:
-            PyBuffer_Release(&digest_view)
-        self.cursors[2 * partition] = high
-        self.cursors[2 * partition + 1] = low
-        self.states[partition] = BUILDING
-
-    def finish(self, Py_ssize_t partition):
-        self.check_being_built(partition)
-        self.states[partition] = BUILT
-
-    def forget(self, Py_ssize_t partition):
-        self.check_partition(partition)
-        self.drop(partition)
-        self.states[partition] = UNBUILT
-
-    def forget_all(self):
-        cdef Py_ssize_t partition
-        for partition in range(<Py_ssize_t>1 << self.partition_bit_count):
-            self.drop(partition)
-            self.states[partition] = UNBUILT
-
-    def is_built(self, Py_ssize_t partition):
-        self.check_partition(partition)
-        return self.states[partition] == BUILT
-
     def tree(self, Py_ssize_t partition):
         self.check_partition(partition)
         tree = self.trees[partition]
@@ -500,9 +428,6 @@ cdef class Forest:
             out = PyBytes_AS_STRING(result)
             for index in range(view.len // 4):
                 memcpy(&partition, <const char*>view.buf + 4 * index, 4)
-                if self.states[partition] != BUILT:
-                    memset(out + NODE * index, 0, NODE)
-                    continue
                 found = self.trees[partition]
                 tree = self.empty if found is None else <Tree>found
                 tree.refresh(0, 0)
@@ -516,52 +441,9 @@ cdef class Forest:
             raise ValueError(f"partition is {partition}, must be below {1 << self.partition_bit_count}")
         return 0
 
-    cdef int check_being_built(self, Py_ssize_t partition) except -1:
-        self.check_partition(partition)
-        if self.states[partition] != BEGUN and self.states[partition] != BUILDING:
-            raise ValueError(f"partition {partition} is not being built")
-        return 0
-
-    cdef int check_page(
-        self, Py_ssize_t partition, uint64_t high, uint64_t low, Py_ssize_t count, const uint8_t* digests
-    ) except -1:
-        """Check that each digest of a page is in the partition, above the cursor, and not above the page's end."""
-        cdef Py_ssize_t index
-        cdef uint64_t last[2]
-        cdef uint64_t digest_high, digest_low
-        last[0], last[1] = high, low
-        for index in range(count):
-            digest_high = big_endian(digests + DIGEST * index)
-            digest_low = big_endian(digests + DIGEST * index + 8)
-            if (
-                self.partition_of(digest_high) != partition
-                or is_above(digest_high, digest_low, last)
-                or (
-                    self.states[partition] == BUILDING
-                    and not is_above(digest_high, digest_low, self.cursors + 2 * partition)
-                )
-            ):
-                raise ValueError(f"digest {index} is not between what is counted already and last")
-        return 0
-
     cdef inline Py_ssize_t partition_of(self, uint64_t high) noexcept:
         # In two shifts: one of 64 bits is undefined.
         return <Py_ssize_t>((high >> 1) >> (63 - self.partition_bit_count))
-
-    cdef object grow(self, Py_ssize_t partition):
-        """The tree of a partition, made when it has none."""
-        found = self.trees[partition]
-        if found is not None:
-            return <Tree>found
-        tree = Tree(self.leaf_bit_count, self.partition_bit_count)
-        self.trees[partition] = tree
-        self.missing -= 1
-        return tree
-
-    cdef void drop(self, Py_ssize_t partition):
-        if self.trees[partition] is not None:
-            self.trees[partition] = None
-            self.missing += 1
 
     cdef int count_many(
         self, Py_ssize_t count, const uint8_t* digests, const uint8_t* befores, const uint8_t* afters
@@ -573,8 +455,9 @@ cdef class Forest:
             for index in range(count):
                 if memcmp(befores + LEAF * index, afters + LEAF * index, LEAF):
                     partition = self.partition_of(big_endian(digests + DIGEST * index))
-                    if self.states[partition] and PyList_GET_ITEM(self.trees, partition) == <PyObject*>None:
-                        self.grow(partition)
+                    if PyList_GET_ITEM(self.trees, partition) == <PyObject*>None:
+                        self.trees[partition] = Tree(self.leaf_bit_count, self.partition_bit_count)
+                        self.missing -= 1
         # Trees and leaves are prefetched, so that their cache misses overlap.
         for index in range(min(count, AHEAD)):
             self.ask_for_tree(digests + DIGEST * index)
@@ -604,15 +487,9 @@ cdef class Forest:
             prefetch((<Tree>tree).stale)
 
     cdef inline void count_one(self, const uint8_t* digest, uint64_t before, uint64_t after) noexcept:
-        cdef uint64_t high = big_endian(digest)
-        cdef Py_ssize_t partition = self.partition_of(high)
-        cdef uint8_t state = self.states[partition]
-        if state == BUILT or (
-            state == BUILDING and not is_above(high, big_endian(digest + 8), self.cursors + 2 * partition)
-        ):
-            (<Tree>PyList_GET_ITEM(self.trees, partition)).change(
-                leaf_number(digest, self.partition_bit_count, self.leaf_bit_count), before, after
-            )
+        (<Tree>PyList_GET_ITEM(self.trees, self.partition_of(big_endian(digest)))).change(
+            leaf_number(digest, self.partition_bit_count, self.leaf_bit_count), before, after
+        )
 
 
 cdef inline int check_count(Py_ssize_t count) except -1:
@@ -621,7 +498,3 @@ cdef inline int check_count(Py_ssize_t count) except -1:
     if count > (<Py_ssize_t>1 << 58):
         raise ValueError(f"count is {count}: no buffer is that long")
     return 0
-
-
-cdef inline bint is_above(uint64_t high, uint64_t low, const uint64_t* digest) noexcept nogil:
-    return high > digest[0] or (high == digest[0] and low > digest[1])

@@ -48,7 +48,7 @@ from sadik.env.files import SystemFiles
 from sadik.env.names import HostNames
 from sadik.env.service_manager import notify
 from sadik.env.slow_links import SlowLinks
-from sadik.env.worker import ThreadWorker, run_aside
+from sadik.env.worker import ThreadWorker
 from sadik.features.access.quotas import Quotas
 from sadik.metrics.registry import Registry
 from sadik.node.environment import Environment
@@ -310,11 +310,6 @@ async def serve(
         joined = await _unless_stopped(join_cluster(config, environment), stop)
         if joined is None:
             return 0
-        # The scans after a start go in the order of digests, which on a cold disk is random I/O.
-        cache_bytes = platforms.allowed_bytes() // 2 // (platforms.count_cores() if config.process else 1)
-        run_aside(
-            partial(platforms.read_into_page_cache, f"{config.data_directory}/log", ".segment", cache_bytes)
-        )
         serving = await assemble(config, environment, cleanup, joined=joined, events=events, drained=drained)
         node = serving.node
         node.members.on_fault.subscribe(lambda reason: stop.set())

@@ -144,7 +144,7 @@ def run_command(
     """The reply of the command ``own``, which is ``job`` or a part of it. A command that fails is undone.
 
     Raises:
-        Interruption, Misrouted, Unloaded, Unread: ``job`` cannot go on, and must be undone.
+        ColdRead, Interruption, Misrouted, Unloaded, Unread: ``job`` cannot go on, and must be undone.
     """
     mark, count = len(transaction.log), 0 if job.events is None else len(job.events.of_run)
     try:

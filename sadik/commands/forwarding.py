@@ -239,9 +239,8 @@ class Forwarding:
                         keys[key] = None
         for name, keys in by_bucket.items():
             bucket, job = services.store.bucket(name), runs[0][1][0]
-            fingerprints += services.replication_of(name).fingerprints_of(
-                bucket, list(keys), job.options, node
-            )
+            read = partial(services.replication_of(name).fingerprints_of, bucket, [*keys], job.options, node)
+            fingerprints += services.store.cold_reads.attempt(read)
         return fingerprints
 
     def _take_replies(

@@ -12,7 +12,7 @@ cdef class Job:
     cdef public object arguments, first_arguments, calls, events, unwanted
     cdef public list keys, written, earlier, inner, later
     cdef public dict watched, answers, loaded
-    cdef public int need
+    cdef public int need, disk_waits
     cdef public int64_t took_ns
     cdef public bint writes, is_blind, is_awaited, is_interrupted, has_tried
     cdef public Py_ssize_t log_first, log_stop, used_first, used_stop

@@ -53,6 +53,7 @@ class Job:
             that each run asks for the same data.
         result, log_first, log_stop, used_first, used_stop: The outcome of the latest run, and its places in
             the transaction's ``log`` and ``used``.
+        disk_waits: How often the command has waited for cold records.
         took_ns: The duration of its longest run on this node.
         is_interrupted: The result is an exception that has ended the run.
         later: Commands that follow the commit: messages, and deletes of keys that other nodes hold.
@@ -80,7 +81,7 @@ class Job:
         self.then: Callable[[Job, Reply], Reply] | None = None
         self.answers: dict[Hashable, Any] | None = None
         self.loaded: dict[bytes, kernel.CollectionIndex] | None = None
-        self.begun_ms = self.seed = self.took_ns = 0
+        self.begun_ms = self.seed = self.took_ns = self.disk_waits = 0
         self.result: Any = None
         self.log_first = self.log_stop = self.used_first = self.used_stop = 0
         self.later: list[list[bytes]] | None = None

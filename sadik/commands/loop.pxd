@@ -17,7 +17,7 @@ from sadik.node.data.memory cimport MemoryLimit
 
 
 cdef Py_ssize_t _CHANGES_MAX, _AHEAD_KEYS, _AHEAD_KEYS_OF_COMMAND
-cdef int _COORDINATOR
+cdef int _COORDINATOR, _WAITS_MAX
 cdef int64_t _RUN_NS
 
 
@@ -34,7 +34,6 @@ cdef class TransactionLoop:
     cdef Transaction _transaction
     cdef list _ran, _ran_in, _held
     cdef list _backlog
-    cdef Job _job
     cdef Py_ssize_t _ran_max
     cdef bint _is_renewed, _is_ended, _has_authors, _has_events, _has_messages, _is_update, _has_polled
     cdef object _services

@@ -37,9 +37,11 @@ from sadik.features.collections.remote_copies import RemoteCopies, SentFingerpri
 from sadik.features.transactions.calls import RETURNS_MAX, CallsOfClient
 from sadik.features.transactions.interface import COORDINATOR, CommitOutcome
 from sadik.features.transactions.transaction import Transaction
+from sadik.kernels import digest
 from sadik.node.coordinator.batches import TICK_MS
 from sadik.node.load import LoadMonitor, describe_key
 from sadik.node.quorums.options import RequestOptions
+from sadik.storage.cold_reads import WAITS_MAX, ColdRead
 
 _CHANGES_MAX: Final = 2048
 """The most changes in one run. It then takes no further command, so other clients get a turn."""
@@ -52,12 +54,10 @@ _AHEAD_KEYS: Final = 64
 """About this many keys are read together. Their data then stays in the processor's cache."""
 _AHEAD_KEYS_OF_COMMAND: Final = 4
 """A script may name many keys, and use few."""
+_FETCHED_KEYS_MAX: Final = 4096
+_WAITS_MAX: Final = WAITS_MAX
 _COORDINATOR: Final = COORDINATOR
 TIMED_OUT: Final = "the time was over before the command had all of its data; nothing was done"
-
-
-class _NeedsDisk(NeedsAnswer):
-    """An interruption: the page cache may lack many elements that the command reads."""
 
 
 class TransactionLoop:
@@ -100,7 +100,6 @@ class TransactionLoop:
         self._held: list[bytes] = []
         # The commands that wait for this loop's commit, the oldest first.
         self._backlog: list[Run] = []
-        self._job: Job = None  # type: ignore[assignment]
         self._deadline_ns = 0
         self._is_renewed = self._is_ended = self._has_authors = self._has_messages = False
         self._is_update = self._has_polled = False
@@ -175,18 +174,12 @@ class TransactionLoop:
         bucket = self._store.bucket(self._bucket)
         transaction = self._transaction = self._replication.begin(bucket, self._options, self._copies)
         self._ran, self._ran_in = [], []
-        transaction.index.on_bulk_read = self._prefetch
+        self._store.cold_reads.defers = True
         try:
             self._run_jobs(transaction)
         finally:
-            transaction.index.on_bulk_read = None
+            self._store.cold_reads.defers = False
             transaction.close()
-
-    def _prefetch(self, token: bytes, lows: list[bytes]) -> None:
-        """Interrupt a command before it first reads many elements of a collection from disk."""
-        if self._job.answers is None or (_NeedsDisk, token) not in self._job.answers:
-            fetch = partial(self._services.collection_reader.prefetch, token, lows)
-            raise _NeedsDisk((_NeedsDisk, token), fetch)
 
     def _run_jobs(self, transaction: Transaction) -> None:
         bytes_max, replies_max, size, ahead = self._server.limits.batch_bytes_max, REPLIES_BYTES, 0, 0
@@ -231,14 +224,18 @@ class TransactionLoop:
                 for at in range(min(len(job.keys), _AHEAD_KEYS_OF_COMMAND)):
                     keys.append(job.keys[at])
             number += 1
-        if keys:
-            transaction.read_ahead(keys)
+        try:
+            if keys:
+                transaction.read_ahead(keys)
+        except ColdRead:
+            # Each command that needs a cold key will wait for it.
+            pass
         return number
 
     def _step(self, transaction: Transaction, pipeline: Pipeline, job: Job) -> None:
         """Run one command of a client. Its result is a reply, or the exception that has interrupted it."""
         mark = job.log_first = transaction.begin_step()
-        job.used_first, self._job = len(transaction.used), job
+        job.used_first = len(transaction.used)
         job.later, job.calls, job.is_interrupted = None, None, False
         transaction.loaded = job.loaded
         if job.events is not None:
@@ -248,6 +245,8 @@ class TransactionLoop:
         if pipeline.session.origin is not None and pipeline.session.origin.client:
             self._has_authors = True
         hits, misses = transaction.hits, transaction.misses
+        if job.disk_waits >= _WAITS_MAX:
+            self._store.cold_reads.defers = False
         try:
             job.result = run_command(self._server, pipeline, pipeline.session, transaction, job, job)
             if transaction.copies.refused and (failure := transaction.refusal_of(mark)) is not None:
@@ -264,10 +263,12 @@ class TransactionLoop:
                 job.result = refusal(error.failure)
             elif isinstance(error, MemoryError):
                 job.result = refusal(MemoryFull("the node has no memory for this command; nothing was done"))
-            elif isinstance(error, (Interruption, Unloaded, Misrouted)):
+            elif isinstance(error, (Interruption, Unloaded, Misrouted, ColdRead)):
                 job.result, job.is_interrupted = error.with_traceback(None), True
             else:
                 job.result = reply_of(job.command.name, error)
+        if job.disk_waits >= _WAITS_MAX:
+            self._store.cold_reads.defers = True
         self._has_messages |= job.later is not None
         job.log_stop, job.used_stop = len(transaction.log), len(transaction.used)
 
@@ -428,8 +429,10 @@ class TransactionLoop:
             job.wait = partial(
                 _wait_for_disk, self._server, pipeline, partial(_load, self._server, job, cause)
             )
-        elif isinstance(cause, _NeedsDisk):
-            job.wait = partial(_wait_for_disk, self._server, pipeline, partial(_fetch, job, cause))
+        elif isinstance(cause, ColdRead):
+            job.disk_waits += 1
+            fetch = partial(_fetch_records, self._server, pipeline, job, cause)
+            job.wait = partial(_wait_for_disk, self._server, pipeline, fetch)
         elif isinstance(cause, NeedsAnswer):
             if monotonic_ns(self._store.clock) >= pipeline.deadline_ns > 0:
                 job.finish(refusal(CommandError(f"ERR {TIMED_OUT}")))
@@ -527,6 +530,19 @@ async def _wait_for_disk(
 async def _load(server: Services, job: Job, wanted: Unloaded) -> None:
     collection = await server.node.collection_reader.indexed(wanted.key, wanted.kind, wanted.floor)
     job.loaded = {**(job.loaded or {}), wanted.key.digest: collection}
+
+
+async def _fetch_records(server: Services, pipeline: Pipeline, job: Job, cold: ColdRead) -> None:
+    """Fetch the cold records of a command. A first wait includes all keys of the command or its pipeline."""
+    store, jobs = server.node.store, [job] if job.disk_waits == 1 else []
+    if sum([one.disk_waits for one in pipeline.jobs]) == 1:
+        jobs = [one for one in pipeline.jobs if one.reply is NOT_RUN]
+    bucket, keys = store.bucket(pipeline.bucket), [key for one in jobs for key in one.keys]
+    names = [digest.address_name(bucket.name, key) for key in keys[:_FETCHED_KEYS_MAX] if len(key) < 1 << 16]
+    if len(names) > 1:
+        digests = b"".join(cold.digests) + digest.key_digests(names, bucket.rule, bucket.hasher)
+        cold = store.cold_reads.find_cold(digests) or cold
+    await server.node.prefetcher.fetch(bucket, cold)
 
 
 async def _fetch(job: Job, wanted: NeedsAnswer) -> None:

@@ -30,6 +30,7 @@ from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
+from sadik.node.replica.prefetch import Prefetcher
 from sadik.node.takeover.service import Takeover
 
 if TYPE_CHECKING:
@@ -128,6 +129,7 @@ class NodeServices(Protocol):
     health: NodeHealth
     load: LoadMonitor
     waking: Waking
+    prefetcher: Prefetcher
     takeover: Takeover
     barrier: Barrier
     collections: LocalCollections

@@ -144,6 +144,8 @@ class Kind(IntEnum):
     """A step of the proof that deletes may be forgotten (``node/purging/messages.py``)."""
     CONVERT = 67
     """A step of the copy of a bucket, or its records (``features/conversions/messages.py``)."""
+    PREFETCH = 70
+    """Digests of records to load into the page cache before the reply (``node/replica/prefetch.py``)."""
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""

@@ -13,6 +13,7 @@ import fcntl
 import os
 from typing import Protocol
 
+from sadik.env.page_cache import PageCache
 from sadik.env.platforms import sync_data
 from sadik.env.worker import run_aside
 from sadik.kernels import mapping
@@ -58,6 +59,9 @@ class Lock(Protocol):
 
 class Files(Protocol):
     """The directory operations storage uses."""
+
+    @property
+    def page_cache(self) -> PageCache: ...
 
     def open(self, path: str, *, create: bool = False, write: bool = False) -> File:
         """Open a file. ``create`` implies ``write`` and fails with EEXIST when the file exists."""
@@ -157,6 +161,8 @@ class SystemLock:
 
 class SystemFiles:
     """The operating system's file system."""
+
+    page_cache = PageCache()
 
     def open(self, path: str, *, create: bool = False, write: bool = False) -> File:
         if create:

@@ -11,7 +11,6 @@ import resource
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
@@ -50,18 +49,6 @@ def thread_usage() -> tuple[int, int]:
     """The CPU time in nanoseconds and the major page faults of this thread, or else of the process."""
     usage = resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF))
     return int((usage.ru_utime + usage.ru_stime) * 1e9), usage.ru_majflt
-
-
-def read_into_page_cache(directory: str, suffix: str, bytes_max: int) -> None:
-    """Read a directory's files sequentially, the last name first. This blocks, and only saves time later."""
-    with suppress(OSError), open(os.devnull, "wb") as sink:
-        for name in sorted((name for name in os.listdir(directory) if name.endswith(suffix)), reverse=True):
-            with suppress(FileNotFoundError), open(f"{directory}/{name}", "rb") as file:
-                offset = 0
-                while bytes_max > 0 and (
-                    size := os.sendfile(sink.fileno(), file.fileno(), offset, bytes_max)
-                ):
-                    offset, bytes_max = offset + size, bytes_max - size
 
 
 def private_bytes() -> int | None:

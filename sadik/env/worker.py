@@ -1,4 +1,4 @@
-"""The interface to blocking work, and its real threads: one for syncs, and one for each long computation.
+"""The interface to blocking work, and its real threads: one for syncs, and a pool for other work.
 
 The simulator's worker runs the same callable in virtual time. No other module starts a thread.
 """
@@ -17,6 +17,7 @@ Mutex = threading.Lock
 
 Work = Callable[[], object]
 Done = Callable[[OSError | None], None]
+_Inbox = queue.SimpleQueue[tuple[Work, Done] | None]
 
 
 class Worker(Protocol):
@@ -30,7 +31,7 @@ class Worker(Protocol):
         ...
 
     def compute(self, work: Work, done: Done) -> None:
-        """Run a long computation like ``submit``, but without delaying the submitted work."""
+        """Run a computation or a disk read like ``submit``, but at once and beside all other work."""
         ...
 
     def close(self) -> None:
@@ -57,25 +58,43 @@ class ThreadWorker:
 
     def __init__(self, call_soon_threadsafe: Callable[..., object]) -> None:
         self._deliver = call_soon_threadsafe
-        self._queue: queue.SimpleQueue[tuple[Work, Done] | None] = queue.SimpleQueue()
+        self._queue: _Inbox = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="sadik-sync", daemon=True)
         self._thread.start()
+        # The inboxes of the pool's idle threads. Starting a thread would block the event loop until it runs.
+        self._idle: list[_Inbox] = []
+        self._pool: list[_Inbox] = []
 
     def submit(self, work: Work, done: Done) -> None:
         self._queue.put((work, done))
 
     def compute(self, work: Work, done: Done) -> None:
-        def run() -> None:
-            error = attempt(work)
+        if self._idle:
+            self._idle.pop().put((work, done))
+            return
+        inbox: _Inbox = queue.SimpleQueue()
+        inbox.put((work, done))
+        try:
+            threading.Thread(target=self._serve, args=(inbox,), name="sadik-pool", daemon=True).start()
+            self._pool.append(inbox)
+        except RuntimeError:
+            # The system gives no more threads.
+            self._deliver(done, attempt(work))
+
+    def close(self) -> None:
+        for inbox in (*self._pool, self._queue):
+            inbox.put(None)
+        self._thread.join()
+
+    def _serve(self, inbox: _Inbox) -> None:
+        while (item := inbox.get()) is not None:
+            done, error = item[1], attempt(item[0])
+            del item
+            self._idle.append(inbox)
             # The event loop may have ended meanwhile.
             with contextlib.suppress(RuntimeError):
                 self._deliver(done, error)
-
-        run_aside(run)
-
-    def close(self) -> None:
-        self._queue.put(None)
-        self._thread.join()
+            del done
 
     def _run(self) -> None:
         while (item := self._queue.get()) is not None:

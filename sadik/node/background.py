@@ -20,6 +20,7 @@ from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
 from sadik.errors import SadikError
 from sadik.node.pace import Pace
+from sadik.storage.cold_reads import ColdRead, ColdReads
 
 log = logging.getLogger("sadik.background")
 
@@ -34,7 +35,7 @@ class BackgroundJob:
 
     Attributes:
         step: Does a bounded piece; True when there is more. Synchronous, so its invariants hold between
-            steps.
+            steps. If it raises ``ColdRead``, it is called again once the data is fetched.
         idle_s: Length of the wait when there is nothing to do.
         pace: Sets the rests between two steps.
         step_bytes: The bytes that one step moves, for a pace that limits bytes.
@@ -118,9 +119,9 @@ class BackgroundWorker(ABC):
 
 
 class _JobWorker(BackgroundWorker):
-    def __init__(self, job: BackgroundJob, clock: Clock) -> None:
+    def __init__(self, job: BackgroundJob, clock: Clock, cold_reads: ColdReads) -> None:
         super().__init__(job.name)
-        self._job, self._now_ns = job, clock.monotonic_ns
+        self._job, self._now_ns, self._cold_reads = job, clock.monotonic_ns, cold_reads
         self._failures = 0
         self._busy_since_ns: int | None = None
 
@@ -133,7 +134,12 @@ class _JobWorker(BackgroundWorker):
         job, status = self._job, self.status
         while True:
             began_ns = self._now_ns()
-            more = job.step()
+            try:
+                more = self._cold_reads.run_step(job.step)
+            except ColdRead as cold:
+                job.pace.count(self._now_ns() - began_ns)
+                await self._cold_reads.wait(cold)
+                continue
             took_ns = self._now_ns() - began_ns
             status.steps += 1
             status.seconds += took_ns / 1e9
@@ -148,14 +154,15 @@ class _JobWorker(BackgroundWorker):
 class BackgroundRunner:
     """All workers of a node."""
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
+    def __init__(self, clock: Clock, cold_reads: ColdReads | None = None) -> None:
+        self._clock, self._cold_reads = clock, cold_reads or ColdReads()
         self._workers: list[BackgroundWorker] = []
 
     def start(self, work: BackgroundJob | BackgroundWorker) -> None:
         """Start a job or a worker, which runs until ``stop``."""
-        self._workers.append(_JobWorker(work, self._clock) if isinstance(work, BackgroundJob) else work)
-        self._workers[-1].start()
+        worker = _JobWorker(work, self._clock, self._cold_reads) if isinstance(work, BackgroundJob) else work
+        self._workers.append(worker)
+        worker.start()
 
     def statistics(self) -> list[JobStatus]:
         """One entry per worker, in order of start. Only jobs count steps and seconds."""

@@ -29,8 +29,8 @@ _FROZEN_CPU_SHARE: Final = 0.05
 """A stall with more CPU time was caused by the node's own work, even if it shared its core."""
 _TICKS_KEPT: Final = 32
 _RECENT_NS: Final = 60_000_000_000
-_COLD_FAULTS: Final = 500
-"""With more major page faults in the kept ticks, the disk is a bottleneck."""
+_COLD_READS: Final = 500
+"""With more cold reads and major page faults in the kept ticks, the disk is a bottleneck."""
 _NAME_BYTES_MAX: Final = 100
 
 
@@ -44,6 +44,7 @@ class LoadMonitor:
         is_busy: Requests have lately waited for the event loop or for each other.
         is_starved: The process has been kept from running in most recent ticks.
         busy_peers: The peers that report ``is_busy``.
+        major_faults: The event loop's major page faults at the latest tick.
         target_ns: The latency at which a busy node admits no further requests.
     """
 
@@ -56,13 +57,17 @@ class LoadMonitor:
         self._previous_tick_ns, self._was_frozen = 0, True
         self._lag_ns = self._busy_until_ns = self._shed_until_ns = 0
         self._starved: deque[bool] = deque(maxlen=_TICKS_KEPT)
-        self._faults: deque[int] = deque(maxlen=_TICKS_KEPT)
+        self.major_faults = 0
+        self._disk_reads: deque[int] = deque(maxlen=_TICKS_KEPT)
         self._bottlenecks: dict[str, tuple[int, str]] = {}
         self._lag_seconds = registry.histogram(
             "sadik_loop_lag_seconds", "Event loop lag, sampled every 50 ms. Stalls show here.", SECONDS
         ).child
         self._major_faults = registry.counter(
             "sadik_major_page_faults_total", "Page faults in which the event loop waited for the disk."
+        ).child
+        self._cold_reads = registry.counter(
+            "sadik_cold_reads_total", "Records that a thread fetched, because the page cache lacked them."
         ).child
         self._queue_seconds = registry.histogram(
             "sadik_queue_seconds", "Queueing time of the requests that were not admitted at once.", SECONDS
@@ -75,7 +80,7 @@ class LoadMonitor:
             "sadik_demotions_total", "Times that this node was demoted since its start."
         ).child
 
-    def on_tick(self, now_ns: int, link_allowance_ns: int) -> None:
+    def on_tick(self, now_ns: int, link_allowance_ns: int, cold_reads: int = 0) -> None:
         cpu_ns, faults = self._usage()
         then_ns, cpu_before_ns, faults_before = self._last or (now_ns, cpu_ns, faults)
         self._previous_tick_ns, self._was_frozen = then_ns, self.was_frozen()
@@ -92,8 +97,9 @@ class LoadMonitor:
         self._starved.append(lag_ns > _STARVED_LAG_NS and not has_run)
         self.is_starved = 2 * sum(self._starved) > _TICKS_KEPT
         self._major_faults.value += faults - faults_before
-        self._faults.append(faults)
-        if faults - self._faults[0] > _COLD_FAULTS:
+        self.major_faults, self._cold_reads.value = faults, cold_reads
+        self._disk_reads.append(faults + cold_reads)
+        if self._disk_reads[-1] - self._disk_reads[0] > _COLD_READS:
             self.note("cold_disk")
 
     def was_frozen(self) -> bool:

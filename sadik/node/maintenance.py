@@ -8,16 +8,28 @@ from functools import partial
 from sadik.node.background import BackgroundJob
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
+from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.repair.hints import HintStore
 from sadik.storage.engine import Engine
+from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.service import SyncService
 
 _MAINTENANCE_STEP_BYTES = 256 * 1024
 _MAINTENANCE_IDLE_S = 1.0
 _MAINTENANCE_SHARE_MIN = 0.2
 """The least share of time for compaction under load. If compaction falls behind, the disk fills."""
+_DEBT_START = 1.5
+_DEBT_FULL = 1.7
+"""Compaction is behind once the log exceeds the first multiple of the live data by a segment.
+
+Its share of the time then rises, and is greatest at the second multiple plus two segments.
+"""
+_DEBT_SHARE_MAX = 0.9
+_DEBT_STEP_NS_MAX = 50_000_000
+_DEBT_STEPS_MAX = 256
+_DEBT_INTERVAL_NS = 100_000_000
 _GARBAGE_IDLE_S = 60.0
 _GARBAGE_SHARE = 0.02
 """The share of time for the garbage collector's walk through all keys, which nobody waits for."""
@@ -30,54 +42,88 @@ _TREES_IDLE_S = 1.0
 _EXPIRY_IDLE_S = 60.0
 
 
-def compaction_job(
-    name: str, engine: Engine, sync: SyncService, admission: AdmissionController, rate: int
-) -> BackgroundJob:
-    pace = Pace(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
-    return BackgroundJob(
-        name, partial(compact, engine, sync), _MAINTENANCE_IDLE_S, pace, _MAINTENANCE_STEP_BYTES
-    )
+class Compaction:
+    """Paces an engine's background work, and takes time from clients when it falls behind their writes.
+
+    Args:
+        rate: The limit in bytes per second while compaction keeps up.
+    """
+
+    def __init__(
+        self, engine: Engine, sync: SyncService, admission: AdmissionController, rate: int, segment_bytes: int
+    ) -> None:
+        self._engine, self._sync, self._now_ns = engine, sync, admission.clock.monotonic_ns
+        self._rate, self._segment_bytes = rate, segment_bytes
+        self._cold_reads = cold_reads_of(engine)
+        self._pace = Pace(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
+        self._debt, self._has_work = 0.0, False
+        self._measured_ns = self._ended_ns = 0
+
+    def job(self, name: str) -> BackgroundJob:
+        return BackgroundJob(name, self.step, _MAINTENANCE_IDLE_S, self._pace, _MAINTENANCE_STEP_BYTES)
+
+    def step(self) -> bool:
+        """Do one step, or several in a row while in debt; True if there is more to do."""
+        began_ns = self._now_ns()
+        if self._has_work and began_ns - self._measured_ns >= _DEBT_INTERVAL_NS:
+            self._measure_debt(began_ns)
+        # A busy event loop calls this rarely, so the share must also set the length of the step.
+        share = self._debt * _DEBT_SHARE_MAX
+        until_ns = began_ns + min(_DEBT_STEP_NS_MAX, (began_ns - self._ended_ns) * share / (1 - share))
+        maintain = partial(self._engine.maintain, _MAINTENANCE_STEP_BYTES)
+        for _ in range(_DEBT_STEPS_MAX):
+            self._has_work = self._cold_reads.in_step(maintain)
+            self._ended_ns = self._now_ns()
+            if not self._has_work or self._ended_ns >= until_ns:
+                break
+        if self._engine.wants_sync:
+            # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
+            # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
+            self._sync.sync_soon()
+            self._has_work = True
+        return self._has_work
+
+    def _measure_debt(self, now_ns: int) -> None:
+        """Set the debt, which rises from 0 to 1 as the log approaches its planned size."""
+        figures = self._engine.statistics()
+        start = _DEBT_START * figures.live_bytes + self._segment_bytes
+        span = (_DEBT_FULL - _DEBT_START) * figures.live_bytes + self._segment_bytes
+        self._debt, self._measured_ns = min(1.0, max(0.0, (figures.stored_bytes - start) / span)), now_ns
+        self._pace.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
+        if (rate := 0 if self._debt else self._rate) != self._pace.bytes_per_second_max:
+            self._pace.limit(rate)
 
 
-def compact(engine: Engine, sync: SyncService) -> bool:
-    """One step of an engine's background work; True while there is more to do."""
-    more = engine.maintain(_MAINTENANCE_STEP_BYTES)
-    if engine.wants_sync:
-        # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
-        # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
-        sync.sync_soon()
-        return True
-    return more
-
-
-def garbage_jobs(
-    collector: Collector, hints: HintStore, admission: AdmissionController, update_horizon: Callable[[], None]
+def scan_jobs(
+    scans: FullScans,
+    collector: Collector,
+    trees: Trees,
+    store: Store,
+    admission: AdmissionController,
+    update_horizon: Callable[[], None],
 ) -> Iterator[BackgroundJob]:
+    """The jobs of expiry and of the full scan. The scan is slow unless the trees or expiry wait for it."""
+
     def with_horizon(step: Callable[[], bool]) -> bool:
         update_horizon()
         return step()
 
+    def build_trees() -> bool:
+        # Flushed spaces must leave the disk even if no tree is needed.
+        return trees.subtract_step(store.engine, store.cold_reads) or with_horizon(scans.step_trees)
+
     slow_pace = Pace(admission, share_min=_GARBAGE_SHARE, share_max=_GARBAGE_SHARE)
+    expiry_pace = Pace(admission, share_min=_EXPIRED_SHARE_MIN)
     walk_pace = Pace(admission, share_min=CATCH_UP_SHARE, busy_share_max=CATCH_UP_SHARE)
     for name, step, idle_s, pace in (
-        ("collection", lambda: collector.step(), _GARBAGE_IDLE_S, slow_pace),
-        (
-            "expiry",
-            lambda: collector.expire(),
-            _EXPIRED_IDLE_S,
-            Pace(admission, share_min=_EXPIRED_SHARE_MIN),
-        ),
-        ("first walk", lambda: collector.walk_first(), _EXPIRED_IDLE_S, walk_pace),
+        ("collection", lambda: scans.step(), _GARBAGE_IDLE_S, slow_pace),
+        ("expiry", lambda: collector.expire(), _EXPIRED_IDLE_S, expiry_pace),
+        ("first walk", scans.step_first, _EXPIRED_IDLE_S, walk_pace),
     ):
         yield BackgroundJob(name, partial(with_horizon, step), idle_s, pace)
-    yield BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Pace(admission))
+    tree_pace = Pace(admission, busy_share_max=CATCH_UP_SHARE)
+    yield BackgroundJob("Merkle trees", build_trees, _TREES_IDLE_S, tree_pace, part_done=trees.part_built)
 
 
-def tree_job(trees: Trees, store: Store, admission: AdmissionController) -> BackgroundJob:
-    def step() -> bool:
-        # The steps also retire flushed spaces, which must leave the disk even if no tree is needed.
-        is_needed = store.trees is not None or bool(trees.leaving)
-        return is_needed and trees.build_step(store.engine, store.buckets)
-
-    pace = Pace(admission, busy_share_max=CATCH_UP_SHARE)
-    return BackgroundJob("Merkle trees", step, _TREES_IDLE_S, pace, part_done=trees.part_built)
+def hint_expiry_job(hints: HintStore, admission: AdmissionController) -> BackgroundJob:
+    return BackgroundJob("hint expiry", hints.expire, _EXPIRY_IDLE_S, Pace(admission))

@@ -44,6 +44,7 @@ from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.directory import DataDirectory, open_directory
 from sadik.node.environment import Environment
+from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
 from sadik.node.health import NodeHealth
 from sadik.node.hooks import Feature, Retention
@@ -71,6 +72,7 @@ from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
+from sadik.node.replica.prefetch import Prefetcher
 from sadik.node.replica.service import ReplicaService
 from sadik.node.room import UsageMeter
 from sadik.node.takeover.handing_over import HandOver
@@ -106,7 +108,6 @@ class Node:
         self.identity, self.id = directory.identity, NodeId(directory.identity.node_id)
         self.engine, self.hint_engine = directory.engine, directory.hint_engine
         self.instruments = CoordinatorInstruments(environment.registry)
-        self.background = BackgroundRunner(self.clock)
         self.admission = AdmissionController(self.clock, self.instruments.operations)
         self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
         self._directory, self._worker, self._joins = directory, environment.worker, bool(kept)
@@ -167,6 +168,7 @@ class Node:
             clock_offset_max_ms=offset_max_ms,
             value_bytes_max=limits.value_bytes_max,
         )
+        self.background = BackgroundRunner(clock, self.store.cold_reads)
         self.hints = HintStore(
             self.hint_engine,
             clock,
@@ -241,11 +243,12 @@ class Node:
             hint_sync=self.hint_sync,
             instruments=self.instruments,
         )
+        self.prefetcher = Prefetcher(store, peers, lambda: batches.view)
         self.barrier = Barrier(peers, hints, lambda: batches.quorums.flying)
         store.run_context = ContextOperations(store, self.contexts, config.limits).run
         batches.may_forward_contexts = lambda: members.links_have_level(levels.CONTEXT_OPERATIONS)
         older = OlderNodes(batches, self.routing, self.buckets, peers)
-        requests = RequestBatcher(batches, store, self.readiness, older)
+        requests = RequestBatcher(batches, store, self.readiness, older, self.prefetcher)
         older.serve(requests.add)
         self.barrier.track(lambda: requests.pending)
         self.coordinator = Coordinator(requests, self.routing, config.limits)
@@ -267,6 +270,7 @@ class Node:
             pace=Pace(self.admission, busy_share_max=maintenance.CATCH_UP_SHARE),
         )
         self.collector = self._make_collector(delivery)
+        self.scans = FullScans(store, self.collector)
         self._holdings = ExchangeStore(
             self.engine,
             self.buckets.get,
@@ -481,14 +485,19 @@ class Node:
         """
         self.sync.start()
         self.hint_sync.start()
-        start, admission = self.background.start, self.admission
-        if rate := self.config.storage.compaction_bytes_per_second:
-            compaction = maintenance.compaction_job
-            start(compaction("storage maintenance", self.engine, self.sync, admission, rate))
-            start(compaction("hint maintenance", self.hint_engine, self.hint_sync, admission, rate))
-        for job in maintenance.garbage_jobs(self.collector, self.hints, admission, self.update_horizon):
+        self.store.cold_reads.start(self._worker.compute)
+        start, admission, storage = self.background.start, self.admission, self.config.storage
+        limits = storage.compaction_bytes_per_second, storage.segment_bytes_max
+        for name, engine, sync in (
+            ("storage maintenance", self.engine, self.sync),
+            ("hint maintenance", self.hint_engine, self.hint_sync),
+        ):
+            if storage.compaction_bytes_per_second:
+                start(maintenance.Compaction(engine, sync, admission, *limits).job(name))
+        scanned = self.scans, self.collector, self.trees, self.store
+        for job in maintenance.scan_jobs(*scanned, admission, self.update_horizon):
             start(job)
-        start(maintenance.tree_job(self.trees, self.store, admission))
+        start(maintenance.hint_expiry_job(self.hints, admission))
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._joins:
@@ -520,6 +529,7 @@ class Node:
         async with contextlib.AsyncExitStack() as end:
             end.callback(self._directory.close)
             end.callback(self._worker.close)
+            end.callback(self.store.cold_reads.stop)
             # Closing blocks the loop for a last sync and a snapshot: callbacks that are due run before it.
             end.push_async_callback(asyncio.sleep, 0)
             for stop in (
@@ -540,7 +550,7 @@ class Node:
     def collect(self) -> bool:
         """Run garbage collection on one page of keys; True while there are more."""
         self.update_horizon()
-        return self.collector.step()
+        return self.scans.step()
 
     # Events.
 
@@ -556,7 +566,9 @@ class Node:
         self.batches.set_timeout(self.request_timeout_ms)
         self.health.look()
         now_ns = self.clock.monotonic_ns()
-        self.load.on_tick(now_ns, self.peers.limits.request_extra_ms * 1_000_000)
+        cold_reads = self.store.cold_reads
+        self.load.on_tick(now_ns, self.peers.limits.request_extra_ms * 1_000_000, cold_reads.fetched)
+        cold_reads.on_tick(now_ns, self.load.major_faults)
         self.takeover.on_tick(now_ns)
         self.batches.on_tick(now_ns)
         self._forwards.on_tick()

@@ -99,7 +99,7 @@ class Pace:
         bytes_per_second_max: int = 0,
     ) -> None:
         self._controller = controller
-        self._share_min = share_min
+        self.share_min = share_min
         self._share_max = share_max
         self._busy_share_max = min(share_max, busy_share_max)
         self.bytes_per_second_max = bytes_per_second_max
@@ -114,7 +114,7 @@ class Pace:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns
         share_max = min(self._share_max, max(self._busy_share_max, self._controller.idle_share()))
-        took_ns = worked_ns / min(share_max, max(share_min, self._share_min, self._controller.share))
+        took_ns = worked_ns / min(share_max, max(share_min, self.share_min, self._controller.share))
         if self.bytes_per_second_max:
             took_ns = max(took_ns, bytes_moved * 1e9 / self.bytes_per_second_max)
         rested_ns = self._controller.clock.monotonic_ns() - worked_ns - _CREDIT_NS

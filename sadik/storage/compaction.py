@@ -24,7 +24,15 @@ from typing import Final, NamedTuple
 
 from sadik.errors import StorageError, StorageFailed
 from sadik.kernels import segment
-from sadik.storage.log_files import NO_ROOM, Damage, Log, SegmentWriter, close_quietly, number_of
+from sadik.storage.log_files import (
+    NO_ROOM,
+    Damage,
+    Log,
+    SegmentWriter,
+    close_quietly,
+    number_of,
+    until_cached,
+)
 from sadik.storage.removals import REMOVAL_BYTES, Removals
 from sadik.storage.reserve import RESERVE_SEGMENTS, segment_bytes_for
 from sadik.storage.segment_file import (
@@ -493,6 +501,7 @@ class Compactor:
             reader = SpanReader(file)
             gap: Gap | None = None
             seq_next = victim.header.seq_first
+            yield from until_cached(victim, DATA_START)
             for piece in walk(reader, victim.codec, DATA_START, victim.end):
                 if reader.failed and not victim.refused:
                     # The read may succeed at the next attempt, so the first failure is not counted as a loss.
@@ -509,6 +518,7 @@ class Compactor:
                 moved = target.copy(victim, piece, hides)
                 self.bytes_moved += moved
                 yield len(piece.data) + moved
+                yield from until_cached(victim, piece.scan.stop)
             if gap is not None:
                 self._handle_gap(victim, gap, target, hides)
         finally:

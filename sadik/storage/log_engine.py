@@ -29,16 +29,19 @@ from sadik.kernels import keydir, segment
 from sadik.kernels.buffers import Buffer
 from sadik.storage.appending import Appender
 from sadik.storage.checkpoint import Checkpoint
+from sadik.storage.cold_reads import ColdReads
 from sadik.storage.engine import (
     ERROR,
     VALUE_BYTES_MAX,
     Columns,
+    Engine,
     Entry,
     PackedScan,
     ReadBatch,
     Statistics,
     SyncRequest,
 )
+from sadik.storage.full_scan import FullScan, LogScan
 from sadik.storage.inspection import inspect, inspect_failed, is_rotten
 from sadik.storage.installed import EngineSetup
 from sadik.storage.log_directory import lock_directory, recover
@@ -56,13 +59,17 @@ _new_tuple: Final = tuple.__new__
 
 
 class LogEngine:
-    """The default engine; see ``Engine`` for what its methods promise. Made by ``open``."""
+    """The default engine; see ``Engine`` for what its methods promise. Made by ``open``.
+
+    Attributes:
+        cold_reads: Lets a node keep disk reads off its event loop. Every read may then raise ``ColdRead``.
+    """
 
     def __init__(
         self, log: Log, lock: Lock, *, tails: list[Tail], segment_bytes_max: int, reserve_bytes: int | None
     ) -> None:
         self._log = log
-        self._keydir = log.index
+        self._keydir, self.cold_reads = log.index, log.cold_reads
         self._appender = Appender(log, segment_bytes_max, reserve_bytes)
         self._lock = lock
         self._read = log.index.read
@@ -189,14 +196,17 @@ class LogEngine:
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
         found = self._keydir.read_batch(count, digests, bytes_max)
+        if self.cold_reads.missing is not None:
+            self.cold_reads.raise_missing()
         if _has_error(status := found.status) and inspect_failed(self._log, status, digests):
-            found = self._keydir.read_batch(count, digests, bytes_max)
+            return self.read_batch(count, digests, bytes_max)
         return found
 
     def get(self, digest: Buffer) -> bytes | None:
         try:
             return self._read(digest)
         except CorruptRecord:
+            self.cold_reads.raise_missing()
             return self._read_again(digest)
 
     def get_many(self, digests: Sequence[bytes]) -> list[bytes | None]:
@@ -204,17 +214,21 @@ class LogEngine:
         try:
             return self._keydir.read_many(digests)
         except CorruptRecord:
+            self.cold_reads.raise_missing()
             return [self.get(digest) for digest in digests]
 
     def entries(self, digests: bytes, bytes_max: int = VALUE_BYTES_MAX) -> list[Entry]:
-        return [_new_tuple(Entry, row) for row in self._keydir.entries(digests, bytes_max)]
+        found = self._keydir.entries(digests, bytes_max)
+        self.cold_reads.raise_missing()
+        return [_new_tuple(Entry, row) for row in found]
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
         found = self._keydir.scan(after, stop, count, bytes_max, space)
+        self.cold_reads.raise_missing()
         if found and any(inspect(self._log, row[0]) for row in found if row[4] is None):
-            found = self._keydir.scan(after, stop, count, bytes_max, space)
+            return self.scan(after, stop, count, bytes_max, space)
         return [_new_tuple(Entry, row) for row in found]
 
     def scan_packed(
@@ -226,7 +240,17 @@ class LogEngine:
         without: Collection[int] = (),
         dead: bool | None = None,
     ) -> PackedScan:
-        return _new_tuple(PackedScan, self._keydir.scan_packed(after, stop, count, bytes_max, without, dead))
+        found = self._keydir.scan_packed(after, stop, count, bytes_max, without, dead)
+        self.cold_reads.raise_missing()
+        return _new_tuple(PackedScan, found)
+
+    def keys_after(self, after: bytes, count: int) -> list[tuple[bytes, int]]:
+        """The next digests in order with their spaces, from the index alone. An unknown space is 0."""
+        return self._keydir.keys_after(after, count)
+
+    def full_scan(self) -> FullScan:
+        """Start a scan of all records in log order. This ends the previous one."""
+        return LogScan(self._log)
 
     def count(self, space: int) -> int:
         return self._keydir.count(space)
@@ -236,7 +260,7 @@ class LogEngine:
 
     def _read_again(self, digest: Buffer) -> bytes | None:
         if inspect(self._log, bytes(digest)):
-            return self._read(digest)
+            return self.get(digest)
         found = self._keydir.find(digest)
         if found is None or found.seq < self._keydir.doubt_below:
             raise CorruptRecord("a newer record of this key may lie in an unreadable region")
@@ -468,6 +492,11 @@ class LogEngine:
         self._keydir = log.index = cast(keydir.Keydir, ClosedIndex())
         log.segments.clear()
         self._lock.release()
+
+
+def cold_reads_of(engine: Engine) -> ColdReads:
+    """The ``ColdReads`` of an engine. Only the log engine defers reads."""
+    return engine.cold_reads if isinstance(engine, LogEngine) else ColdReads()
 
 
 def _appender_of(engine: LogEngine) -> Appender:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -33,6 +33,7 @@ from sadik.errors import (
 )
 from sadik.kernels import keydir, segment
 from sadik.kernels.buffers import Buffer
+from sadik.storage.cold_reads import ColdReads, Residency
 from sadik.storage.manifest import MANIFEST_FILE, ListedSegment, ListedValue, Manifest
 from sadik.storage.segment_file import (
     DATA_START,
@@ -57,6 +58,8 @@ DAMAGES_KEPT: Final = 1000
 SYSTEM_VALUE_BYTES_MAX: Final = 1 << 20
 NOWHERE: Final = -1
 """Handle of a system value that is in no segment."""
+WHOLE_STEP: Final = 1 << 62
+"""A background job that yields this many bytes ends the current step."""
 NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
@@ -121,6 +124,12 @@ class Log:
         self.entropy = entropy
         self.index = index
         self.segments: dict[int, Segment] = {}
+        self.cold_reads = ColdReads(
+            # A program may bring a ``Files`` of its own that lacks the attribute.
+            getattr(files, "page_cache", None),
+            lambda: [made.residency for made in self.segments.values()],
+            lambda digests: self.index.check_cached(digests),
+        )
         self.system: dict[bytes, SystemValue] = {}
         self.run = int.from_bytes(entropy.random_bytes(4), "little")
         self.number_next = 1
@@ -267,17 +276,23 @@ class Log:
     def attach(self, file: File, header: SegmentHeader, *, room: int, size: int) -> Segment:
         """Map a segment and make it known to the keydir."""
         view = file.map(max(room, 1))
-        handle = self.index.attach(view, header.salt, size)
+        residency = Residency(self.cold_reads, view)
+        handle = self.index.attach(view, header.salt, size, residency)
         made = Segment(
             path=file.path,
             header=header,
             codec=segment.Codec(header.salt),
             handle=handle,
+            residency=residency,
             end=size,
             size=size,
         )
         self.segments[handle] = made
         return made
+
+    def end_of(self, made: Segment) -> int:
+        """The end of a segment's records, also while it is being written."""
+        return next((writer.tail for writer in self.writers if writer.segment is made), made.end)
 
     def delete(self, victim: Segment) -> None:
         """Remove a segment that no key points to, its snapshot first.
@@ -288,6 +303,7 @@ class Log:
         self.delete_snapshot(victim)
         self.files.remove(victim.path)
         self.directory_changed = self.manifest_due = True
+        victim.residency.close()
         self.files.unmap([self.index.detach(victim.handle)])
         del self.segments[victim.handle]
 
@@ -361,6 +377,12 @@ def read_system(made: Segment, reader: SpanReader, found: SystemValue) -> tuple[
     except CorruptRecord:
         return b"", None
     return record.name, record.value
+
+
+def until_cached(source: Segment, offset: int) -> Iterator[int]:
+    """End the steps of a background job until the page cache has the next part of a sealed segment."""
+    while not source.residency.read_ahead(offset, source.end):
+        yield WHOLE_STEP
 
 
 def number_of(found: Segment) -> int:

@@ -12,12 +12,11 @@ from sadik.env.files import File
 from sadik.errors import StorageError, StorageFailed
 from sadik.storage.compaction import WAIT, Compactor, CopyTarget, NeededRemovals
 from sadik.storage.engine import Statistics
-from sadik.storage.log_files import NO_ROOM, Log, close_quietly, number_of
+from sadik.storage.log_files import NO_ROOM, WHOLE_STEP, Log, close_quietly, number_of
 from sadik.storage.recovery import Tail
 from sadik.storage.segment_file import DATA_START, RecordRun, Segment, SpanReader, walk, write_whole
 from sadik.storage.snapshot import write_snapshot
 
-_WHOLE_STEP: Final = 1 << 62
 _CLOSE_SNAPSHOT_BYTES: Final = 1 << 30
 _SHRINK_SLOTS: Final = 1 << 17
 """The slots of the index that one step may shrink, which takes a millisecond or two."""
@@ -53,9 +52,11 @@ class Maintenance:
         """Move about ``bytes_max`` bytes; True when more can be done at once.
 
         Raises:
+            ColdRead: The job continues once that data is fetched.
             StorageFailed: A write could not be rolled back.
         """
         more = self._run_jobs(bytes_max)
+        self._log.cold_reads.raise_missing()
         return self._log.index.shrink(_SHRINK_SLOTS) or more
 
     def _run_jobs(self, bytes_max: int) -> bool:
@@ -147,7 +148,7 @@ class Maintenance:
             while now() < stop:
                 if not self._log.index.sweep(1):
                     return
-            yield _WHOLE_STEP
+            yield WHOLE_STEP
 
     def copy_tails(self) -> Generator[int, None, None]:
         """Copy the unproven tails into new segments, because they may be only in the page cache.

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from sadik.env.files import File, Files
 from sadik.errors import CorruptRecord, WrongFormat
 from sadik.kernels import segment
+from sadik.storage.cold_reads import Residency
 
 FORMAT_VERSION: Final = 1
 SEGMENT_SUFFIX: Final = ".segment"
@@ -226,6 +227,7 @@ class Segment:
 
     Attributes:
         handle: Its handle in the keydir.
+        residency: Its blocks that are in the page cache.
         end: Where its records end, the footer not counted; what lies behind does not count.
         size: Bytes of the file.
         seq_min, seq_max: Bounds of the numbers in it; ``seq_min`` is 0 when parts could not be read.
@@ -248,6 +250,7 @@ class Segment:
     header: SegmentHeader
     codec: segment.Codec
     handle: int
+    residency: Residency
     end: int
     size: int
     seq_min: int = segment.SEQ_MAX

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from sadik.env.files import File
 from sadik.errors import CorruptRecord, WrongFormat
 from sadik.kernels import segment
-from sadik.storage.log_files import Log, close_quietly
+from sadik.storage.log_files import Log, close_quietly, until_cached
 from sadik.storage.segment_file import (
     DATA_START,
     HEADER_BYTES,
@@ -155,6 +155,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
         log.directory_changed = True
         at = HEAD_BYTES
         crc = 0
+        yield from until_cached(source, DATA_START)
         for piece in walk(reader, source.codec, DATA_START, source.end):
             if not _is_sound(piece, reader):
                 source.damaged = True
@@ -165,6 +166,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
             crc = segment.crc32c(entries, crc)
             at += len(entries)
             yield len(piece.data)
+            yield from until_cached(source, piece.scan.stop)
         records = (at - HEAD_BYTES) // segment.INDEX_ENTRY_BYTES
         head = _HEAD.pack(_MAGIC, source.header.encode(), source.end, records, crc)
         write_whole(file, head + _CRC.pack(segment.crc32c(head)), 0)

@@ -133,10 +133,10 @@ def test_a_coordinator_that_has_missed_a_renewal_causes_no_second_event() -> Non
             listen = nodes.deafen("n2")
             await caller.pipeline([["SET", key, 1, "PX", 510 + 8 * key] for key in keys])
             await nodes.pass_s(0.01)
-            collector = nodes.node("n2").collector
-            collector.expire = collector.step = lambda: False
+            collector, scans = nodes.node("n2").collector, nodes.node("n2").scans
+            collector.expire = scans.step = lambda: False
             await nodes.pass_s(2.2)
-            del collector.expire, collector.step
+            del collector.expire, scans.step
             assert Counter(await heard(listener, 35)) == {f"expired {key}": 1 for key in keys}
             listen()
 

@@ -33,6 +33,16 @@ def digest(number: int) -> bytes:
     return random.Random(number).randbytes(16)
 
 
+class Residency:
+    """Refuses some of the records that the keydir does not know to be cached."""
+
+    def __init__(self) -> None:
+        self.cached = bytearray(ROOM // 4096 // 8 + 1)
+
+    def admit(self, offset: int, length: int, key: bytes) -> bool:
+        return offset // 4096 % 3 != 0 or (length + key[0]) % 2 == 0
+
+
 class Bench:
     """One keydir over segments in memory, driven like the engine drives it."""
 
@@ -41,6 +51,7 @@ class Bench:
         self.views: list[bytearray] = []
         self.codecs: list[records.Codec] = []
         self.ends: list[int] = []
+        self.residencies: list[Residency] = []
         self.seq = 1
 
     def segment(self) -> int:
@@ -49,7 +60,8 @@ class Bench:
         self.views.append(bytearray(ROOM))
         self.codecs.append(records.Codec(salt))
         self.ends.append(0)
-        return int(self.keydir.attach(self.views[-1], salt, 0))
+        self.residencies.append(Residency())
+        return int(self.keydir.attach(self.views[-1], salt, 0, self.residencies[-1]))
 
     def lay(
         self, handle: int, key: bytes, value: bytes, space: int = 1, flags: int = 0, seq: int = 0
@@ -86,6 +98,11 @@ class Bench:
             [(keydir.count(space), keydir.count_bytes(space)) for space in spaces],
             keydir.spaces_known(),
             [keydir.entries_of(handle) for handle in range(len(self.views))],
+            [keydir.count_unscanned(handle) for handle in range(len(self.views))],
+            [keydir.unscanned_in(handle, self.entries(handle)) for handle in range(len(self.views))],
+            [(keydir.unscanned_after(digest(0), most), keydir.keys_after(b"", most)) for most in (2, 999)],
+            keydir.are_unscanned(b"".join(map(digest, range(41)))),
+            [residency.cached for residency in self.residencies],
         )
 
 
@@ -114,6 +131,9 @@ steps = st.one_of(
     st.tuples(st.just("sweep"), st.integers(0, 3)),
     st.tuples(st.just("compact"), st.integers(0, 2)),
     st.tuples(st.just("damage"), st.integers(0, 5000)),
+    st.tuples(st.just("mark")),
+    st.tuples(st.just("scanned"), keys),
+    st.tuples(st.just("evict"), st.integers(0, 3)),
 )
 
 
@@ -127,6 +147,12 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
             bench.put(active, key, b"", 0, records.FLAG_REMOVED)
         case ("flag", key):
             return keydir.flag_unreadable(key)
+        case ("mark",):
+            return keydir.mark_unscanned(0, 1 << 30)
+        case ("scanned", key):
+            keydir.mark_scanned(key)
+        case ("evict", handle):
+            bench.residencies[handle].cached[0] = 0
         case ("doubt", seq):
             keydir.doubt_below = seq
         case ("retire", space):
@@ -157,6 +183,7 @@ def play(bench: Bench, step: tuple[Any, ...], active: int) -> Any:
 
 @settings(max_examples=150)
 @given(st.lists(steps, max_size=60), st.sampled_from([1, 4, 1024]))
+@example([("put", digest(0), b"a", 1, 0), ("mark",), ("put", digest(0), b"b", 1, 0), ("evict", 1)], 4)
 @example([("put", digest(0), bytes(300), 1, 0), ("damage", 48), ("put", digest(1), bytes(300), 1, 0)], 1)
 def test_twins_agree_on_any_history(history: list[tuple[Any, ...]], partitions: int) -> None:
     benches = [Bench(twin, partitions) for twin in (native, reference)]

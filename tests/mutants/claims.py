@@ -28,6 +28,7 @@ from tests.kernels import test_quorum_sites
 from tests.members import test_levels
 from tests.mutants.mutant import Mutant
 from tests.node import (
+    test_cold_reads,
     test_contexts_and_times,
     test_histories_behind,
     test_refused_commits,
@@ -41,6 +42,7 @@ from tests.sim import test_one_cluster, test_one_cluster_moves
 _STORIES = {
     name: value
     for module in (
+        test_cold_reads,
         test_histories_behind,
         test_time_passes,
         test_contexts_and_times,

@@ -33,6 +33,11 @@ PROTOCOLS = {
         "features/conversions/test_*.py",
         "features/keyspace/test_*conversion*.py api/test_spare_buckets.py",
     ),
+    "cold-reads": Protocol(
+        "storage/cold_reads.py storage/full_scan.py node/full_scans.py node/replica/prefetch.py",
+        "storage/test_full_scan.py node/data/test_trees.py node/test_cold_reads.py",
+        "node/garbage_collection/test_full_scan.py node/test_wiring.py",
+    ),
     "barrier": Protocol("node/barrier.py", "node/test_barrier.py", "node/purging/test_proofs.py"),
     "eviction": Protocol("features/caches/*.py", "features/caches/test_*.py", "commands/test_events.py"),
     "expiry": Protocol(

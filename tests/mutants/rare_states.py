@@ -14,9 +14,12 @@ from sadik.kernels.reference import quorum
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
+from sadik.node.coordinator import refusals
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
+from sadik.storage.cold_reads import ColdReads
 from sadik.storage.engine import PackedScan
+from sadik.storage.full_scan import LogScan
 from tests.mutants.mutant import mutant, replaced
 
 _MOVES = "test_each_bucket_is_whole_where_it_belongs_after_a_move"
@@ -161,6 +164,32 @@ def a_stand_in_of_the_next_layout_counts_for_no_site() -> Iterator[None]:
         return sets if sets == quorum.NEXT else with_site(self, sets, table, partition, owner, node)
 
     with replaced(quorum.Tally, "_with_site", primaries):
+        yield
+
+
+@mutant("cold reads", claims=("test_a_connection_keeps_its_order_behind_a_cold_key",))
+def a_warm_write_overtakes_a_cold_one() -> Iterator[None]:
+    """A batch leaves only the operations on cold keys, so later commands of their connection run first."""
+    leave_cold = refusals.leave_cold
+
+    def singly(batch: Any, stops: list[int], cold: list[bytes], is_forwarded: bool) -> bytes:
+        return leave_cold(batch, [*range(1, batch.count + 1)], cold, is_forwarded)
+
+    with replaced(refusals, "leave_cold", singly):
+        yield
+
+
+@mutant("cold reads", claims=("test_a_replica_answers_other_reads_while_its_disk_works",))
+def a_cold_record_counts_as_unreadable() -> Iterator[None]:
+    """The engine does not report that it has skipped a cold record, and takes the record for damaged."""
+    with replaced(ColdReads, "raise_missing", lambda self: None):
+        yield
+
+
+@mutant("C1", claims=("test_trees_are_right_after_writes_during_their_scan",))
+def a_write_counts_before_the_scan_has_passed_its_key() -> Iterator[None]:
+    """A write during the scan updates the Merkle trees, and the scan counts its record a second time."""
+    with replaced(LogScan, "are_ahead", lambda self, digests: bytes(len(digests) // 16)):
         yield
 
 

@@ -36,6 +36,7 @@ from sadik.storage.memory_engine import MemoryEngine, MemoryStore
 from sadik.storage.record_engine import Record, Unreadable
 from tests.clocks import NOON, HandClock
 from tests.members.layouts import layout_of, nodes_of
+from tests.node.store import build_trees
 
 STAMP = NOON << 16
 BUCKET = b"three"
@@ -155,8 +156,7 @@ class Side:
         return Begin(self.layout, self.facts)
 
     def build(self) -> None:
-        while self.trees.build_step(self.engine, self.buckets):
-            pass
+        build_trees(self.trees, self.engine, self.buckets)
 
     def merge(self, items: Sequence[Item]) -> bytes:
         return bytes(self.store.merge_items(items))

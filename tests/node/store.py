@@ -16,8 +16,11 @@ from sadik.node.data.items import Item
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
+from sadik.node.full_scans import FullScans
 from sadik.node.garbage_collection.collector import Collector
 from sadik.sim.runtime.outside import SeededEntropy
+from sadik.storage.cold_reads import ColdReads
+from sadik.storage.full_scan import DigestScan
 from sadik.storage.memory_engine import MemoryEngine
 from tests.clocks import HandClock
 
@@ -116,13 +119,26 @@ def collection_collector(store: Store, horizon_ms: int = HORIZON_MS, **options: 
     return CollectionCollector(store, horizon_ms, Reviver(store, lambda item: None), **options)
 
 
+def scans_of(collector: Collector) -> FullScans:
+    """The full scans for a collector, the same in each call."""
+    return vars(collector).setdefault("scans", FullScans(collector._store, collector))
+
+
 def collect_garbage(collector: Collector) -> None:
-    while collector.step():
+    while scans_of(collector).step():
         pass
+
+
+def build_trees(trees: Trees, engine: MemoryEngine, buckets: BucketRegistry) -> Trees:
+    """Complete some trees without a garbage collector."""
+    while trees.subtract_step(engine, ColdReads()):
+        pass
+    if not trees.is_complete:
+        trees.begin_scan(scan := DigestScan(engine))
+        while not trees.is_complete:
+            trees.add_page(scan.next_page(256, 1 << 22), buckets)
+    return trees
 
 
 def built_trees(engine: MemoryEngine, store: Store) -> Trees:
-    trees = Trees(0)
-    while trees.build_step(engine, store.buckets):
-        pass
-    return trees
+    return build_trees(Trees(0), engine, store.buckets)

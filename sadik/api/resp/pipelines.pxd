@@ -19,7 +19,7 @@ cdef int _COMMAND
 
 @cython.final
 cdef class PipelineRound:
-    cdef public bint in_flight
+    cdef public bint in_flight, is_awaited
     cdef public list buffers
     cdef public Py_ssize_t unanswered
     cdef public BatchWindow window

@@ -50,6 +50,7 @@ class PipelineRound:
 
     Attributes:
         in_flight: The round has ended, so the connections without an answer wait.
+        is_awaited: The next turn waits for the answers.
         buffers: The buffers of the clients that the next turn waits for.
         unanswered: The number of these clients that have no answer yet.
     """
@@ -57,7 +58,7 @@ class PipelineRound:
     def __init__(self, window: BatchWindow, arrived_ns: int) -> None:
         self.window = window
         self.arrived_ns = arrived_ns
-        self.in_flight = False
+        self.in_flight = self.is_awaited = False
         self.buffers: list[resp.ClientBuffer] = []
         self.unanswered = 0
 
@@ -153,8 +154,9 @@ class Pipelines:
                     client.is_awaited = True
                     round_.buffers.append(client.buffer)
         round_.unanswered = len(round_.buffers)
-        # No turn waits for these commands if they may need another site.
-        if round_.unanswered and not self._batches.has_sites:
+        # No turn waits for these commands if they may need another site, or a disk.
+        if round_.unanswered and not (self._batches.has_sites or self._batches.meets_cold_records()):
+            round_.is_awaited = True
             window.on_sent(round_)
 
     def _fill(
@@ -338,7 +340,7 @@ class Pipelines:
         if client.is_awaited:
             round_.unanswered -= 1
             if not round_.unanswered:
-                awaited = None if self._batches.has_sites else round_
+                awaited = round_ if round_.is_awaited else None
                 round_.window.on_answered(
                     awaited, round_.buffers, round_.arrived_ns, monotonic_ns(self._clock)
                 )

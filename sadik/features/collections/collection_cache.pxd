@@ -48,7 +48,7 @@ cdef class CollectionCache(WriteObserver):
     cdef public object _engine, _entropy, _incarnation, _on_unreadable, _hasher
     cdef Index _index
     cdef object __weakref__, _proxy
-    cdef public object _entries, _large, on_bulk_read, keep_alive
+    cdef public object _entries, _large, cold_reads, keep_alive
     cdef public Py_ssize_t bytes_used, disk_reads, _bytes_max
     cdef public MemoryLimit _memory
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -31,7 +32,9 @@ from sadik.node.data.memory import MemoryLimit
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.records import Record
 from sadik.node.ranges import range_of as range_of
+from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import Engine
+from sadik.storage.log_engine import cold_reads_of
 
 if TYPE_CHECKING:
     from cython import cclass, no_gc
@@ -154,8 +157,9 @@ class ElementReader:
         return self._cache._read_element(self._digest[:8], low)
 
     def expect(self, lows: list[bytes]) -> None:
-        if self._cache.on_bulk_read is not None:
-            self._cache.on_bulk_read(self._digest[:8], lows)
+        if (cold_reads := self._cache.cold_reads).defers:
+            half = self._digest[:8]
+            cold_reads.require(half + half.join(lows))
 
 
 class CollectionCache(WriteObserver):
@@ -169,7 +173,6 @@ class CollectionCache(WriteObserver):
     Attributes:
         bytes_used: The memory of small collections, and of long names and values.
         disk_reads: The elements that commands have read from the engine.
-        on_bulk_read: Gets the two halves of many elements' digests before they are read. It may raise.
         keep_alive: Called during a long read, so that peers do not take this node for dead.
     """
 
@@ -196,7 +199,7 @@ class CollectionCache(WriteObserver):
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
         self._large: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
-        self.on_bulk_read: Callable[[bytes, list[bytes]], None] | None = None
+        self.cold_reads = cold_reads_of(engine)
         self.keep_alive: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -333,10 +336,14 @@ class CollectionCache(WriteObserver):
             # Another reader has begun.
             return None
         reading = self._begin(name, digest, kind, floor)
-        if self._read_page(reading, _FIRST_KEYS) or (
-            not first_page_only and self._read_page(reading, _PAGE_KEYS)
-        ):
-            return reading.collection
+        try:
+            if self._read_page(reading, _FIRST_KEYS) or (
+                not first_page_only and self._read_page(reading, _PAGE_KEYS)
+            ):
+                return reading.collection
+        except ColdRead:
+            self._forget(digest)
+            raise
         self._forget(digest)
         return None
 
@@ -344,19 +351,29 @@ class CollectionCache(WriteObserver):
         is_raised = floor == found.floor or (floor > found.floor and found.raise_floor(floor))
         return is_raised and not found.is_outdated
 
-    def read(self, key: HashedKey, kind: int, floor: int) -> Iterator[tuple[kernel.CollectionIndex, bool]]:
-        """Read a collection in steps. Each step gives the elements so far, and says if it is the last one.
+    def read(
+        self, key: HashedKey, kind: int, floor: int
+    ) -> Iterator[tuple[kernel.CollectionIndex, ColdRead | bool]]:
+        """Read a collection in steps. Each gives the elements so far, and True, False or the data to fetch.
 
-        The result is not ``is_whole`` if some record is unreadable, or another reader has replaced it. Raises
-        ``LimitReached`` if the node has no memory for its order.
+        True marks the last step. The result is not ``is_whole`` if some record is unreadable, or another
+        reader has replaced it. Raises ``LimitReached`` if the node has no memory for its order.
         """
-        reading = self._begin(key.name, key.digest, kind, floor)
-        is_done = self._read_page(reading, _FIRST_KEYS)
-        while not (is_done or self._read_page(reading, _PAGE_KEYS)):
-            if self._index.get(key.digest) is reading.collection:
-                self._large[key.digest[:8]] = reading.collection
-            yield reading.collection, False
-        yield reading.collection, True
+        reading, is_first = self._begin(key.name, key.digest, kind, floor), True
+        while True:
+            state: ColdRead | bool
+            try:
+                state = self._read_page(reading, _FIRST_KEYS if is_first else _PAGE_KEYS)
+            except ColdRead as cold:
+                state = cold
+            if state is True:
+                yield reading.collection, True
+                return
+            if state or not is_first:
+                if self._index.get(key.digest) is reading.collection:
+                    self._large[key.digest[:8]] = reading.collection
+                yield reading.collection, state
+            is_first = False
 
     def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
         made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
@@ -377,7 +394,7 @@ class CollectionCache(WriteObserver):
         made.load(taken, digests, names, name_lengths, values, value_lengths)
         if unreadable:
             reading.is_sound = False
-            self._report_unreadable(reading.after, last)
+            self.cold_reads.attempt(partial(self._report_unreadable, reading.after, last), False)
         reading.after = last
         if self._memory.is_overfull and made.bytes_used() > self._bytes_max:
             self._forget(digest)
@@ -448,7 +465,8 @@ class CollectionCache(WriteObserver):
         self.disk_reads += 1
         if not self.disk_reads % 256:
             self.keep_alive()
-        for entry in self._engine.entries(half + low):
+        # This read blocks, because the kernel cannot interrupt a comparison of names.
+        for entry in self.cold_reads.attempt(partial(self._engine.entries, half + low), False):
             if entry.value is not None:
                 return entry.name, entry.value
             self._on_unreadable(entry.digest)

@@ -30,6 +30,7 @@ from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.quorums import selection
 from sadik.node.quorums.sizes import QuorumSizes
+from sadik.storage.cold_reads import ColdRead
 
 log = logging.getLogger("sadik.coordinator")
 
@@ -331,7 +332,16 @@ class CollectionComparer:
             except ProtocolError as error:
                 log.warning("node %s sent malformed questions on collections: %s", node, error)
                 continue
-            answers = CollectionDeltas(tuple([self._answer(one) for one in questions]))
+            cold_reads = self._store.cold_reads
+            cold_reads.defers = True
+            try:
+                answers = CollectionDeltas(tuple([self._answer(one) for one in questions]))
+            except ColdRead as cold:
+                cold_reads.defers = False
+                cold_reads.defer_messages(cold, [(node, frame)], self._on_questions)
+                continue
+            finally:
+                cold_reads.defers = False
             self._peers.send(node, _ANSWERS, request, (encode(answers),))
 
     def _answer(self, question: DeltaRequest) -> CollectionDelta:

@@ -50,7 +50,6 @@ log = logging.getLogger("sadik.coordinator")
 
 _PART_ELEMENTS: Final = 32
 """A part has about this many elements. If a part differs, the fingerprints of its elements are sent."""
-_STEP_ELEMENTS: Final = 128
 _BITS_MAX: Final = 12
 _FINGERPRINTS_MAX: Final = 4096
 _REPLY_BYTES: Final = 4 * 1024 * 1024
@@ -248,26 +247,17 @@ class CollectionReader(Feature):
             if (other := self._loading.get(named.digest)) is not None:
                 await other
                 continue
-            found: kernel.CollectionIndex | None = None
+            steps, cold_reads = cache.read(named, kind, floor), cache.cold_reads
             done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
             try:
-                for part, is_done in cache.read(named, kind, floor):
-                    found = part
-                    if not is_done:
-                        await asyncio.sleep(0)
+                while True:
+                    found, state = cold_reads.attempt(steps.__next__)
+                    if state is True:
+                        return found
+                    await (cold_reads.wait(state) if state else asyncio.sleep(0))
             finally:
                 del self._loading[named.digest]
                 done.set_result(None)
-            assert found is not None
-            return found
-
-    async def prefetch(self, token: bytes, lows: list[bytes]) -> None:
-        """Bring elements into the page cache, in steps between which other clients run."""
-        for first in range(0, len(lows), _STEP_ELEMENTS):
-            self._store.engine.entries(
-                b"".join([token + low for low in lows[first : first + _STEP_ELEMENTS]])
-            )
-            await asyncio.sleep(0)
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
         """The name and version set of each of these elements that this node knows."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -18,6 +19,7 @@ from sadik.node.data.items import KEY_DIGEST_BYTES, digest_in, has_value, key_by
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sweeping import ToLeaders, TombstoneSweeper
 from sadik.node.ranges import range_of
+from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import Entry, PackedScan
 
 _PAGE_KEYS: Final = 512
@@ -121,7 +123,13 @@ class HiddenElements:
             if not ended.after:
                 ended.bottom = bottom
             first, last = range_of(digest)
-            page = engine.scan_packed(ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
+            scan = partial(engine.scan_packed, ended.after or first, last, _PAGE_KEYS, _PAGE_BYTES, flushed)
+            try:
+                page = self._store.cold_reads.in_step(scan)
+            except ColdRead:
+                if not reached:
+                    raise
+                break
             count, size = count - page.taken, size - len(page.values)
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_exact:

@@ -180,7 +180,7 @@ class CopySender:
         ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
         now_ns = self._store.clock.monotonic_ns
         while ranges:
-            began_ns, page = now_ns(), self._read(ranges)
+            began_ns, page = await self._store.cold_reads.read(partial(self._timed_read, ranges))
             covered, ranges = _split(ranges, page.last)
             size = take(page, covered)
             self._pace.count(now_ns() - began_ns, size, share_min=SHARE_MIN)
@@ -188,6 +188,9 @@ class CopySender:
             await self._page_calls.wait(_CALLS_MAX)
             if len(self._changed) > _CALLS_MAX * PAGE_KEYS:
                 await self.catch_up()
+
+    def _timed_read(self, ranges: Ranges) -> tuple[int, PackedScan]:
+        return self._store.clock.monotonic_ns(), self._read(ranges)
 
     def _read(self, ranges: Ranges, scale: int = 1) -> PackedScan:
         engine = self._store.engine

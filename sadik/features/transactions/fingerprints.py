@@ -22,6 +22,7 @@ from sadik.kernels import digest, typed, versions
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
+from sadik.storage.cold_reads import ColdRead
 
 _ORDERED: Final = frozenset((typed.SORTED, typed.LIST, typed.STREAM))
 """The kinds of collections whose commands mostly need the order, and so all elements."""
@@ -35,7 +36,10 @@ def fingerprints_of(
     replicas: OtherReplicas,
     node: NodeId,
 ) -> list[KeyFingerprint]:
-    """This node's fingerprints of the keys for which it makes a quorum with another node."""
+    """This node's fingerprints of the keys for which it makes a quorum with another node.
+
+    While reads are deferred, cold keys are left out.
+    """
     get, bytes_left = store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
     floor, now_ms = bucket.floor, wall_ms(store.clock)
@@ -46,6 +50,8 @@ def fingerprints_of(
             continue
         try:
             stored = get(place) or b""
+        except ColdRead:
+            continue
         except CorruptRecord:
             store.check_losses()
             continue
@@ -83,7 +89,7 @@ def _read_if_short(
         return None
     try:
         cache.read_small(name, place, seen[0], seen[2], True)
-    except LimitReached:
+    except (ColdRead, LimitReached):
         return None
     return cache.get(place)
 

@@ -8,21 +8,13 @@ from libc.stdint cimport uint8_t, uint64_t
 cdef class Forest:
     cdef list trees                         # of Tree, None where nothing was counted yet
     cdef object empty                       # the shared tree of all empty partitions; never written to
-    cdef uint8_t* states
-    cdef uint64_t* cursors                  # two words to a partition: the greatest digest that is counted
     cdef int partition_bit_count
     cdef int leaf_bit_count
     cdef Py_ssize_t missing                 # partitions without a tree
 
     cpdef update_many(self, Py_ssize_t count, digests, befores, afters)
     cdef int check_partition(self, Py_ssize_t partition) except -1
-    cdef int check_being_built(self, Py_ssize_t partition) except -1
-    cdef int check_page(
-        self, Py_ssize_t partition, uint64_t high, uint64_t low, Py_ssize_t count, const uint8_t* digests
-    ) except -1
     cdef inline Py_ssize_t partition_of(self, uint64_t high) noexcept
-    cdef object grow(self, Py_ssize_t partition)
-    cdef void drop(self, Py_ssize_t partition)
     cdef int count_many(
         self, Py_ssize_t count, const uint8_t* digests, const uint8_t* befores, const uint8_t* afters
     ) except -1

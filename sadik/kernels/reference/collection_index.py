@@ -167,7 +167,7 @@ class CollectionIndex:
 
         Args:
             read: Takes the second half of a digest. Gives the name and the version set, or None. If it has
-                a method ``expect``, that gets all halves before a read of over 2,048 elements, and may raise.
+                a method ``expect``, that gets all halves before the read of a range, and may raise.
             long_bytes: An element is long if it would save this many bytes, one at least.
             spare_bytes_max: Long elements stay in memory until ``spare_bytes`` reaches this.
             read_bytes_max: A call that would read more from disk raises ``LimitReached``.

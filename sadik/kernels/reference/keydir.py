@@ -17,7 +17,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from sadik.errors import CorruptRecord
 from sadik.kernels.buffers import Buffer, ReadBatch
@@ -36,6 +36,7 @@ from sadik.kernels.reference.segment import (
 _STORED, _ABSENT, _ERROR = 0, 1, 2
 _SLOT_BYTES = 32
 _SKIPS_PER_LOOK = 128
+_BLOCK_BYTES = 4096
 # The fields of a record's header that the native kernel reads unchecked: value length, sequence number,
 # digest, space, name length and flags.
 _FIELDS = struct.Struct("<12xIQ16sII")
@@ -51,6 +52,19 @@ class Location(NamedTuple):
     flags: int
 
 
+class _Residency(Protocol):
+    """Says which parts of a segment are in the page cache (``storage/cold_reads.py``).
+
+    Attributes:
+        cached: A bit for each block of 4 KiB, the lowest bit first. ``put`` sets those of new records.
+    """
+
+    cached: bytearray
+
+    def admit(self, offset: int, length: int, digest: bytes) -> bool:
+        """Called before the read of a record with a clear bit. With False, it reads as unreadable."""
+
+
 @dataclass
 class _Key:
     segment: int
@@ -61,6 +75,7 @@ class _Key:
     dead: bool
     removed: bool
     unreadable: bool
+    unscanned: bool = False
 
 
 @dataclass
@@ -68,6 +83,7 @@ class _Segment:
     view: memoryview
     codec: segment_kernel.Codec
     size: int
+    residency: _Residency | None
     dead_seq_min: int = SEQ_MAX
 
 
@@ -143,20 +159,22 @@ class Keydir:
         """Shrink tables of which a quarter is empty, about ``slots`` slots; False when all is done."""
         return False
 
-    def attach(self, view: Buffer, salt: Buffer, size: int) -> int:
+    def attach(self, view: Buffer, salt: Buffer, size: int, residency: _Residency | None = None) -> int:
         """Make a segment known and return its handle; of ``view`` the first ``size`` bytes may be touched.
 
         Raises:
-            ValueError: ``size`` is beyond the view, or 65535 segments are attached.
+            ValueError: ``size`` is beyond the view, the bitmap is too short, or 65535 segments are attached.
         """
         held = memoryview(view).cast("B")
         if size > len(held):
             raise ValueError("size reaches beyond the view")
+        if residency is not None and 8 * _BLOCK_BYTES * len(residency.cached) < len(held):
+            raise ValueError("the bitmap of cached blocks is too short")
         codec = segment_kernel.Codec(salt)
         handle = next(number for number in range(65536) if number not in self._segments)
         if handle == 65535:
             raise ValueError("too many segments")
-        self._segments[handle] = _Segment(held, codec, size)
+        self._segments[handle] = _Segment(held, codec, size, residency)
         return handle
 
     def detach(self, segment: int) -> Buffer:
@@ -215,6 +233,9 @@ class Keydir:
         data = bytes(records)
         if base + len(data) > min(len(found.view), 1 << 32):
             raise ValueError("records reach beyond the segment")
+        if found.residency is not None and data:
+            for block in range(base // _BLOCK_BYTES, (base + len(data) - 1) // _BLOCK_BYTES + 1):
+                found.residency.cached[block // 8] |= 1 << block % 8
         at = count = 0
         while at < len(data):
             if len(data) - at < RECORD_HEADER_BYTES:
@@ -223,11 +244,12 @@ class Keydir:
             if length > len(data) - at or seq == 0:
                 raise ValueError("records end in the middle of one")
             found.size = max(found.size, base + at + length)
+            unscanned = digest in self._keys and self._keys[digest].unscanned
             self._forget(digest)
             if not flags & FLAG_REMOVED:
                 dead, unreadable = bool(flags & FLAG_DEAD), bool(flags & FLAG_UNREADABLE)
                 self._keys[digest] = _Key(
-                    segment, base + at, seq, space, _rounded(length), dead, False, unreadable
+                    segment, base + at, seq, space, _rounded(length), dead, False, unreadable, unscanned
                 )
             at += length
             count += 1
@@ -263,6 +285,7 @@ class Keydir:
             if old is not None and (old.seq, not old.unreadable) >= (new.seq, not new.unreadable):
                 self._bury(new)
                 continue
+            new.unscanned = old is not None and old.unscanned
             self._forget(digest)
             self._keys[digest] = new
             taken += 1
@@ -349,6 +372,13 @@ class Keydir:
 
     # Looking up
 
+    def keys_after(self, after: Buffer, count: int) -> list[tuple[bytes, int]]:
+        """The digests and spaces of a ``scan`` to the end, which reads no record. An untracked space is 0."""
+        if len(low := bytes(after)) not in (0, 16) or count < 1:
+            raise ValueError("the bound is no digest, or count is below 1")
+        keys = self._keys.items()
+        return sorted((digest, key.space) for digest, key in keys if digest > low and not key.removed)[:count]
+
     def entries_of(self, segment: int) -> list[tuple[int, bytes]]:
         """(offset, digest) of all keys in a segment, by offset. Cost: a walk over the whole index."""
         self._segment(segment)
@@ -373,10 +403,82 @@ class Keydir:
             key.unreadable = True
         return key is not None
 
+    # The full scan. Each key has a mark that it keeps through writes and compaction. A new key has none.
+
+    def mark_unscanned(self, table: int, slots: int) -> int:
+        """Mark the keys of about ``slots`` slots, from a table on. Returns the next table, or 0 at the end.
+
+        Until then all digests count as marked, and new keys get the mark.
+        """
+        for key in self._keys.values():
+            key.unscanned = True
+        return 0
+
+    def count_unscanned(self, segment: int) -> int:
+        """The number of marked keys in a segment. Cost: O(1)."""
+        self._segment(segment)
+        return sum(key.unscanned for key in self._keys.values() if key.segment == segment)
+
+    def are_unscanned(self, digests: Buffer) -> bytearray:
+        """A byte for each of some packed digests: 1 if its key is marked, and else 0."""
+        return bytearray(key is not None and key.unscanned for _, key in self._keys_of(digests))
+
+    def mark_scanned(self, digests: Buffer) -> None:
+        """Remove the marks of some packed digests."""
+        for _, key in self._keys_of(digests):
+            if key is not None:
+                key.unscanned = False
+
+    def unscanned_in(self, segment: int, entries: Buffer) -> list[bytes]:
+        """The digests of the marked keys whose newest records are among some entries of a segment."""
+        return [
+            digest
+            for digest, _, offset, *_ in _entries(entries)
+            if (key := self._keys.get(digest)) and key.unscanned
+            if (key.segment, key.offset) == (segment, offset)
+        ]
+
+    def unscanned_after(self, after: Buffer, count: int) -> tuple[list[bytes], bytes]:
+        """The next marked digests in order, and the digest to continue after, which is empty at the end.
+
+        The walk looks at ``count`` >= 1 keys. 128 keys without a mark count as one.
+        """
+        found, looked = [], 0
+        for digest, _ in self.keys_after(after, count * _SKIPS_PER_LOOK):
+            found += [digest] * self._keys[digest].unscanned
+            looked += _SKIPS_PER_LOOK if self._keys[digest].unscanned else 1
+            if looked >= count * _SKIPS_PER_LOOK:
+                return found, digest
+        return found, b""
+
+    def _keys_of(self, digests: Buffer) -> list[tuple[bytes, _Key | None]]:
+        raw = bytes(digests)
+        return [(raw[at : at + 16], self._keys.get(raw[at : at + 16])) for at in range(0, len(raw) - 15, 16)]
+
+    # Reading
+
+    def check_cached(self, digests: Buffer) -> None:
+        """Consult the residencies as a read of some packed digests would, but read nothing."""
+        for digest, key in self._keys_of(digests):
+            if key is not None and key.space not in self._retired:
+                self._may_read(digest, key)
+
+    def _may_read(self, digest: bytes, key: _Key) -> bool:
+        found = self._segments[key.segment]
+        if key.unreadable or key.seq < self.doubt_below or found.size - key.offset < RECORD_HEADER_BYTES:
+            return False
+        if found.residency is None:
+            return True
+        length, cached = min(key.counted, found.size - key.offset), found.residency.cached
+        # The length is rounded up, so its last 128th may belong to other records.
+        last = (key.offset + length - length // 128 - 1) // _BLOCK_BYTES
+        is_known = all(cached[at // 8] >> at % 8 & 1 for at in range(key.offset // _BLOCK_BYTES, last + 1))
+        return is_known or found.residency.admit(key.offset, length, digest)
+
     def _header(self, digest: bytes, key: _Key) -> segment_kernel.Header | None:
         """The header of a key's record; None if it is damaged, names another key, or is cut off."""
         found = self._segments[key.segment]
-        if key.unreadable or key.seq < self.doubt_below:
+        if not self._may_read(digest, key):
             return None
         head = bytes(found.view[key.offset : min(key.offset + RECORD_HEADER_BYTES, found.size)])
         header = found.codec._header_at(head, key.offset, key.offset)
@@ -489,13 +591,12 @@ class Keydir:
 
         The list ends with the value that reaches ``bytes_max``. It leaves out absent keys and retired spaces.
         """
-        raw, found = bytes(digests), []
-        for at in range(0, len(raw) - 15, 16):
+        found = []
+        for digest, key in self._keys_of(digests):
             if bytes_max <= 0:
                 break
-            key = self._keys.get(raw[at : at + 16])
             if key is not None and key.space not in self._retired:
-                found.append(self._entry(raw[at : at + 16], key))
+                found.append(self._entry(digest, key))
                 bytes_max -= len(found[-1][4] or b"")
         return found
 

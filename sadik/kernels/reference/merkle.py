@@ -19,7 +19,7 @@ Node numbers travel in uint32 arrays, as raw little-endian bytes. Source: Dynamo
 after Riak's Tictac trees.
 
 In the reference, a tree is a list of leaves, and each read hashes all inner nodes. A forest is a dict of such
-trees, with the greatest digest that each one counts.
+trees.
 """
 
 from __future__ import annotations
@@ -250,19 +250,11 @@ class Tree:
         return numbers
 
 
-_FIRST = b""
-_LAST = b"\xff" * 16
-
-
 class Forest:
-    """The trees of all partitions of a node, updated by its writes and built by its scans.
+    """The trees of all partitions of a node.
 
     A partition's number is the first ``partition_bits`` bits of a digest, a leaf's the ``leaf_bits`` bits
-    after them. A partition is not built, being built, or built. A write updates the tree only if the scan has
-    passed its key, because otherwise the scan will count it. So a built tree matches the stored data, however
-    writes and the scan's pages interleave.
-
-    A partition takes no memory until a key of it counts.
+    after them. A partition takes no memory until a key of it counts.
 
     Args:
         partition_bits: log2 of the number of partitions, 0 to 16.
@@ -278,10 +270,6 @@ class Forest:
         self._partition_bits = partition_bits
         self._leaf_bits = leaf_bits
         self._trees: dict[int, Tree] = {}
-        # The greatest counted digest of each partition. It is below all digests before the scan's first page.
-        # A partition that is not built has no entry.
-        self._counted: dict[int, bytes] = {}
-        self._built: set[int] = set()
 
     @property
     def partition_bits(self) -> int:
@@ -292,7 +280,7 @@ class Forest:
         return self._leaf_bits
 
     def update_many(self, count: int, digests: Buffer, befores: Buffer, afters: Buffer) -> None:
-        """Apply a batch of writes to the trees whose scans have passed their keys. Fingerprint 0 is no key.
+        """Apply ``Tree.update`` for a batch of writes.
 
         Args:
             digests: ``16 * count`` bytes. befores, afters: uint64 each.
@@ -305,77 +293,25 @@ class Forest:
         for digest, before, after in zip(
             _split(count, digests, 16), _split(count, befores, 8), _split(count, afters, 8), strict=True
         ):
-            partition = self._partition_of(digest)
-            if before != after and partition in self._counted and digest <= self._counted[partition]:
+            if before != after:
+                partition = int.from_bytes(digest, "big") >> (128 - self._partition_bits)
+                if partition not in self._trees:
+                    self._trees[partition] = Tree(self._leaf_bits, self._partition_bits)
                 old, new = int.from_bytes(before, "little"), int.from_bytes(after, "little")
-                self._own_tree(partition).update(digest, old, new)
+                self._trees[partition].update(digest, old, new)
 
-    def begin(self, partition: int) -> None:
-        """Start to build a partition; its previous tree is dropped.
+    def tree(self, partition: int) -> Tree:
+        """The tree of a partition. Do not change it: empty partitions share one.
 
         Raises:
             ValueError: Not 0 <= ``partition`` < ``2**partition_bits``.
         """
-        self.forget(partition)
-        self._counted[partition] = _FIRST
-
-    def extend(self, partition: int, last: Buffer, count: int, digests: Buffer, fingerprints: Buffer) -> None:
-        """Count a page of a scan, which has given everything up to the digest ``last``.
-
-        Args:
-            last: 16 bytes, of the partition, greater than the one before.
-            digests, fingerprints: 16 bytes and a uint64 for each key of the page that belongs into this
-                forest: in the partition, above the ``last`` of the page before, not above this one, none
-                twice.
-        Raises:
-            ValueError: The partition is not being built, or an argument is invalid; nothing was changed.
-            MemoryError: The tree could not be allocated; nothing was changed.
-        """
-        self._check_being_built(partition)
-        end = bytes(last)
-        if len(end) != 16 or self._partition_of(end) != partition or end <= self._counted[partition]:
-            raise ValueError("last")
-        page = list(zip(_split(count, digests, 16), _split(count, fingerprints, 8), strict=True))
-        for digest, _ in page:
-            if self._partition_of(digest) != partition or not self._counted[partition] < digest <= end:
-                raise ValueError("digests")
-        for digest, fingerprint in page:
-            self._own_tree(partition).update(digest, 0, int.from_bytes(fingerprint, "little"))
-        self._counted[partition] = end
-
-    def finish(self, partition: int) -> None:
-        """The scan has seen the end of the partition: it is built. Raises ValueError as ``extend``."""
-        self._check_being_built(partition)
-        self._counted[partition] = _LAST
-        self._built.add(partition)
-
-    def forget(self, partition: int) -> None:
-        """Drop a partition's tree, so that the partition is not built. Raises as ``begin``."""
-        self._check(partition)
-        self._trees.pop(partition, None)
-        self._counted.pop(partition, None)
-        self._built.discard(partition)
-
-    def forget_all(self) -> None:
-        """Drop the trees of all partitions."""
-        for partition in range(2**self._partition_bits):
-            self.forget(partition)
-
-    def is_built(self, partition: int) -> bool:
-        """Whether the scan of a partition has finished. Raises as ``begin``."""
-        self._check(partition)
-        return partition in self._built
-
-    def tree(self, partition: int) -> Tree:
-        """The tree of a partition, valid until ``forget``. Do not change it: empty partitions share one.
-
-        Raises as ``begin``. A partition that is not built has a tree of what counts so far.
-        """
-        self._check(partition)
+        if not 0 <= partition < 2**self._partition_bits:
+            raise ValueError("partition")
         return self._trees.get(partition, self._empty)
 
     def roots(self, partitions: Buffer) -> bytes:
-        """The root of each partition's tree, HASH_BYTES each; zeros for one that is not built.
+        """The root of each partition's tree, HASH_BYTES each.
 
         Args:
             partitions: uint32 each.
@@ -386,29 +322,7 @@ class Forest:
         raw = bytes(partitions)
         if len(raw) % 4:
             raise ValueError("partitions")
-        numbers = struct.unpack(f"<{len(raw) // 4}I", raw)
-        for number in numbers:
-            self._check(number)
-        return b"".join(
-            self.tree(number).root() if number in self._built else bytes(HASH_BYTES) for number in numbers
-        )
-
-    def _own_tree(self, partition: int) -> Tree:
-        if partition not in self._trees:
-            self._trees[partition] = Tree(self._leaf_bits, self._partition_bits)
-        return self._trees[partition]
-
-    def _partition_of(self, digest: bytes) -> int:
-        return int.from_bytes(digest, "big") >> (128 - self._partition_bits)
-
-    def _check(self, partition: int) -> None:
-        if not 0 <= partition < 2**self._partition_bits:
-            raise ValueError("partition")
-
-    def _check_being_built(self, partition: int) -> None:
-        self._check(partition)
-        if partition not in self._counted or partition in self._built:
-            raise ValueError("not being built")
+        return b"".join(self.tree(number).root() for number in struct.unpack(f"<{len(raw) // 4}I", raw))
 
 
 def _split(count: int, packed: Buffer, size: int) -> list[bytes]:

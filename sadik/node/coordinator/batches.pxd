@@ -12,7 +12,7 @@ from sadik.node.data.batch_store cimport BatchSpan, BatchStore
 
 cdef int _REFUSED, _HAS_FALLBACKS, _CROSS_SITE, _HAS_UPDATES, _HERE, _OTHER, _ASKING
 cdef int64_t _TIMEOUT_MS_MAX
-cdef object _CLIENT, _ASKED
+cdef object _CLIENT, _PEER, _ASKED
 
 
 cdef class Batches:
@@ -33,12 +33,13 @@ cdef class Batches:
     @cython.locals(timeout_ms=int64_t)
     cpdef int64_t deadline_ns(self, options=*) except? -1
     cpdef overload(self)
+    cpdef bint meets_cold_records(self) except -1
     @cython.locals(flight=Flight)
     cpdef submit(self, Batch batch, stops, done, options=*, int64_t deadline_ns=*)
     @cython.locals(found=int)
     cpdef run(self, Flight flight, source)
     @cython.locals(batch=Batch)
-    cdef bint _admit(self, Flight flight) except -1
+    cdef bint _admit(self, Flight flight, source) except -1
     @cython.locals(found=int, routed=int, last_rules=tuple, span=BatchSpan)
     cpdef route(self, Flight flight, source)
     cdef _rules_of(self, bucket, options)

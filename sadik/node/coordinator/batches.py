@@ -14,6 +14,8 @@ Some operations leave their batch, and their answers come back into it:
 - No primary can be reached, so this node coordinates as a fallback (``fallback.py``).
 - The bucket has a protocol of its own (``protocol.py``).
 
+An operation whose record is not in the page cache is left undone, because only its caller can wait.
+
 Nothing here knows the event loop. The callers bring views, lost links and ticks.
 
 This module is compiled (``batches.pxd``).
@@ -54,6 +56,8 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.node.quorums.selection_policy import ReplicaSelection
 from sadik.node.quorums.sizes import quorum_sizes_of
 from sadik.node.repair.hints import HintStore
+from sadik.storage.cold_reads import ColdRead
+from sadik.storage.engine import ReadBatch
 from sadik.storage.service import SyncService
 
 Rules = tuple[quorum.Table, int, int, int, int, int, int]
@@ -67,6 +71,7 @@ TIMEOUT_MS_MAX: Final = 1 << 40
 # The compiled module keeps these numbers where no lookup is needed.
 _TIMEOUT_MS_MAX: Final = TIMEOUT_MS_MAX
 _CLIENT: Final = quorum.CLIENT
+_PEER: Final = quorum.PEER
 _ASKED: Final = quorum.ASKED
 _HERE: Final = columns.HERE
 _OTHER: Final = columns.OTHER
@@ -169,6 +174,9 @@ class Batches:
             return None
         return Overloaded("too many requests wait for other nodes; try again later")
 
+    def meets_cold_records(self) -> bool:
+        return self._store.cold_reads.is_active
+
     def refuse(self, flight: Flight, error: SadikError) -> None:
         """Give all operations of a batch the same error, before anything is done."""
         self._instruments.refused.value += flight.batch.count
@@ -260,7 +268,7 @@ class Batches:
         self._peers.hold()
         try:
             found = ticket = 0
-            if self._admit(flight):
+            if self._admit(flight, source):
                 if self._store.buckets.unbatched:
                     refusals.leave_unbatched(flight.batch, source == _CLIENT)
                 found = self.route(flight, source)
@@ -282,7 +290,7 @@ class Batches:
         finally:
             self._peers.flush()
 
-    def _admit(self, flight: Flight) -> bool:
+    def _admit(self, flight: Flight, source: int) -> bool:
         """Read the sets that a batch needs; False if all operations are refused, or left to run singly."""
         batch = flight.batch
         if (overload := self.overload()) is not None:
@@ -295,10 +303,26 @@ class Batches:
             # read its answer.
             refusals.leave(batch, 0)
             return False
-        stored = flight.stored = self._store.read(batch)
+        cold_reads = self._store.cold_reads
+        cold_reads.defers = source in (_CLIENT, _PEER) and not flight.is_part
+        try:
+            stored = self._store.read(batch)
+        except ColdRead as cold:
+            cold_reads.defers = False
+            stored = self._read_warm(flight, cold, source == _PEER)
+        finally:
+            cold_reads.defers = False
+        flight.stored = stored
         if stored.taken < batch.count:
             refusals.leave(batch, stored.taken)
         return True
+
+    def _read_warm(self, flight: Flight, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
+        """Leave the operations that would wait for the disk, and read the sets of the others."""
+        if (is_forwarded or len(cold.digests) > 1) and not self._store.cold_reads.is_saturated:
+            self._store.cold_reads.fetch(cold)
+        digests = refusals.leave_cold(flight.batch, flight.stops, cold.digests, is_forwarded)
+        return self._store.read(flight.batch, digests)
 
     def route(self, flight: Flight, source: int) -> int:
         """Find the coordinator of each operation, and refuse operations that cannot get their quorum now."""
@@ -385,7 +409,7 @@ class Batches:
         """The local engine has refused a batch. Another replica may coordinate the writes of clients."""
         failed = refusals.fail_writes(flight.batch, error)
         self.health.look()
-        if source != quorum.PEER:
+        if source != _PEER:
             refusals.leave_to_others(flight.batch, failed, self.routes, self.node)
 
     def ask(self, flight: Flight, ticket: int) -> None:

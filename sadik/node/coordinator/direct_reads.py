@@ -60,6 +60,8 @@ def choose(
         not is_direct
         or flight.started_ns < avoided.get(span.bucket.name, 0)
         or not _has_small_records(store, span.bucket)
+        # A replica answers a message as a whole, so one cold key would delay the reads of all clients.
+        or store.cold_reads.is_active
     ):
         return
     places, kinds, digests, held = batch.places, batch.kinds, batch.digests, bytes(flight.stored.status)

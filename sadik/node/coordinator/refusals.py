@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -97,6 +98,31 @@ def leave(batch: columns.Batch, first: int) -> None:
         # Only the writes that stay in the batch count for an address.
         while latest[index] >= first:
             latest[index] = links[latest[index]]
+
+
+def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_forwarded: bool) -> bytes:
+    """Leave the runs that need some cold records, so each connection keeps its order.
+
+    A forwarded run has the operations of many clients. If none writes, only those on cold keys are left.
+
+    Returns:
+        The batch's digests, with zeros for the cold ones.
+    """
+    keys = {digest[:KEY_DIGEST_BYTES] for digest in cold}
+    digests = [batch.digest(index) for index in range(batch.count)]
+    is_cold = [digest[:KEY_DIGEST_BYTES] in keys for digest in digests]
+    for first, stop in pairwise([0, *stops]):
+        if True in is_cold[first:stop]:
+            is_whole = not is_forwarded or any(kind & columns.WRITES for kind in batch.kinds[first:stop])
+            for index in range(first, stop):
+                if is_whole or is_cold[index]:
+                    end(batch, index, None)
+    links, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
+    for index in range(batch.count if batch.writes else 0):
+        # Only the writes that stay in the batch count for an address.
+        while latest[index] >= 0 and batch.places[latest[index]] == columns.END:
+            latest[index] = links[latest[index]]
+    return b"".join([bytes(len(one)) if skips else one for one, skips in zip(digests, is_cold, strict=True)])
 
 
 def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:

@@ -2,7 +2,8 @@
 
 The requests of one turn share a batch if they have the same bucket and options. A batch may leave a request
 undone, for example while its coordinator is silent. A server then runs a command handler. The core has none,
-so it coordinates such a get itself, and submits such a put again until its deadline.
+so it coordinates such a get itself, and submits such a put again until its deadline. A request for a cold
+record is submitted again once that is fetched.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.updates import News
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.replica.prefetch import Prefetcher
+from sadik.storage.cold_reads import ColdRead
 
 _BATCH_REQUESTS_MAX: Final = 1024
 _BATCH_BYTES: Final = 1 << 20
@@ -47,7 +50,11 @@ class _Group:
 class RequestBatcher:
     """Gathers requests until the end of the turn. ``pending`` has the futures that lack their answers."""
 
-    def __init__(self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes) -> None:
+    def __init__(
+        self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
+    ) -> None:
+        self._prefetcher = prefetcher
+        self._fetches: set[asyncio.Task[None]] = set()
         self.pending: set[asyncio.Future[bytes]] = set()
         self._batches, self._store, self._readiness, self._older = batches, store, readiness, older
         self._loop = asyncio.get_running_loop()
@@ -91,6 +98,12 @@ class RequestBatcher:
 
     def _on_answers(self, group: _Group, batch: columns.Batch, indices: Sequence[int]) -> None:
         reads, others = [], []
+        undone = [index for index in indices if batch.status[index] == columns.AGAIN]
+        if undone and (cold := self._store.cold_reads.find_cold(b"".join(map(batch.digest, undone)))):
+            task = self._loop.create_task(self._fetch(group.pick(undone), cold))
+            self._fetches.add(task)
+            task.add_done_callback(self._fetches.discard)
+            indices = [index for index in indices if batch.status[index] != columns.AGAIN]
         for index in indices:
             future, error = group.futures[index], batch.errors.get(index)
             if batch.status[index] == columns.OK or future.done():
@@ -110,6 +123,16 @@ class RequestBatcher:
             )
         if others:
             self._retry(group, others)
+
+    async def _fetch(self, group: _Group, cold: ColdRead) -> None:
+        try:
+            async with asyncio.timeout((group.deadline_ns - self._batches.now_ns()) / 1e9):
+                await self._prefetcher.fetch(self._store.bucket(group.bucket), cold)
+        except TimeoutError:
+            for future in group.futures:
+                self._end(future, Unavailable("the disk read took too long; nothing was done"))
+        else:
+            self._resubmit(group)
 
     def _may_read_here(self, group: _Group, index: int, error: SadikError | None) -> bool:
         if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:

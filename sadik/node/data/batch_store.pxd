@@ -26,7 +26,7 @@ cdef class BatchSpan:
 
 
 cdef class BatchStore(RecordOwner):
-    cdef public object engine, buckets, hybrid, deadlines, run_context
+    cdef public object engine, cold_reads, buckets, hybrid, deadlines, run_context
     cdef readonly WriteObserver observer
     cdef public object applied_at, ticket_last, refusal, _entropy, _value_bytes_max
     cdef public Py_ssize_t read_bytes_max
@@ -43,7 +43,7 @@ cdef class BatchStore(RecordOwner):
     @cython.locals(spans=list, bucket=Bucket)
     cpdef lay_out(self, Batch batch, bint merging=*)
     cpdef Bucket bucket(self, name)
-    cpdef read(self, Batch batch)
+    cpdef read(self, Batch batch, digests=*)
     cdef bint _reads_own_writes(self, Batch batch) except -1
     cpdef _read(self, count, digests)
     cpdef check_losses(self)

@@ -32,6 +32,7 @@ from sadik.node.data.records import DotSource, Record, RecordOwner, draw_actor
 from sadik.node.data.stamps import GAP, StampBound
 from sadik.node.data.trees import Trees
 from sadik.storage.engine import DIGEST_BYTES, ERROR, Engine, ReadBatch
+from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.losses import LossWatch
 
 NOT_STORED: Final = 5
@@ -81,7 +82,7 @@ class BatchStore(RecordOwner):
         value_bytes_max: int,
         clock_offset_max_ms: int,
     ) -> None:
-        self.engine = engine
+        self.engine, self.cold_reads = engine, cold_reads_of(engine)
         self.bound = StampBound(engine, hybrid, clock_offset_max_ms)
         self.backdating = FencedBackdating(hybrid)
         self.buckets, self._by_name = buckets, buckets.by_name
@@ -147,11 +148,16 @@ class BatchStore(RecordOwner):
 
     # Reading.
 
-    def read(self, batch: columns.Batch) -> ReadBatch:
-        """Read the stored sets of as many operations as the read limit allows, and of one at least."""
+    def read(self, batch: columns.Batch, digests: Buffer | None = None) -> ReadBatch:
+        """Read the stored sets of as many operations as the read limit allows, and of one at least.
+
+        Args:
+            digests: Replace those of the batch.
+        """
         # A value may grow by every write of the batch.
         is_short = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
-        return self._read(batch.count if is_short else self._answerable(batch), batch.digests)
+        count = batch.count if is_short else self._answerable(batch)
+        return self._read(count, batch.digests if digests is None else digests)
 
     def _reads_own_writes(self, batch: columns.Batch) -> bool:
         """Whether the values that a batch writes may make the replies to its reads too long."""
@@ -450,5 +456,8 @@ class BatchStore(RecordOwner):
             if first:
                 digests = memoryview(digests)[DIGEST_BYTES * first :]
                 before, after = memoryview(before)[8 * first :], memoryview(after)[8 * first :]
-            forest = trees.forest(span.bucket.n)
-            forest.update_many(span.stop - first, digests, before, after)
+            if trees.scan is None:
+                forest = trees.forest(span.bucket.n)
+                forest.update_many(span.stop - first, digests, before, after)
+            else:
+                trees.update(span.bucket.n, span.stop - first, digests, before, after)

@@ -15,7 +15,6 @@ from sadik.kernels import versions
 from sadik.node.buckets.facts import ELEMENTS
 from sadik.node.data.items import KEY_DIGEST_BYTES, Item, key_bytes
 from sadik.node.data.pruning import is_proven
-from sadik.storage.engine import Entry
 
 _FOREIGN: Final = 256
 """The actor of no node. In a version vector it marks a write that may replace a value of an absent member."""
@@ -36,11 +35,14 @@ class Census:
         self._pages: list[bytes] = []
         self._pinned: set[bytes] = set()
 
-    def add_page(self, entries: Sequence[Entry]) -> None:
-        """Add the next page of a scan. An element also adds its key, whose tombstone would hide it."""
-        keys = dict.fromkeys(entry.digest[:KEY_DIGEST_BYTES] for entry in entries)
-        elements = [entry.digest for entry in entries if entry.space & ELEMENTS or entry.value is None]
-        self.last = entries[-1].digest
+    def add_page(self, records: Sequence[tuple[bytes, int]]) -> None:
+        """Add the next digests in order, each with its space or 0.
+
+        An element also adds its key, whose tombstone would hide it.
+        """
+        keys = dict.fromkeys(digest[:KEY_DIGEST_BYTES] for digest, _ in records)
+        elements = [digest for digest, space in records if space & ELEMENTS or not space]
+        self.last = records[-1][0]
         self._page_ends.append(self.last)
         self._pages.append(b"".join(map(_fingerprint, [*keys, *elements])))
 

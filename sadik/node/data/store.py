@@ -6,7 +6,6 @@ The class knows buckets, stamps and the actor, but no clients, peers or quorums.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Iterable, Sequence
 
 from sadik.causality.clock import WALL_MS_MAX, HybridClock
@@ -16,12 +15,14 @@ from sadik.env.listeners import Listeners
 from sadik.errors import LimitReached
 from sadik.kernels import batch as columns
 from sadik.kernels import versions
+from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
 from sadik.node.data.batch_store import BatchStore
 from sadik.node.data.census import Census
 from sadik.node.data.items import HashedKey, Item, digest_in, key_bytes
 from sadik.node.data.records import Record
+from sadik.node.data.trees import fingerprints_of
 from sadik.node.ranges import range_of
 from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
@@ -216,7 +217,12 @@ class Store(BatchStore):
         """Remove records that have no value left. After a ``StorageError`` none is removed."""
         if not entries:
             return
-        gone = [entry.digest for entry in entries]
+        gone, groups = [entry.digest for entry in entries], by_space(entries)
+        removals = [
+            self.trees.prepare_removal(self.buckets.of(some[0].name).properties.n, *fingerprints_of(some))
+            for some in groups.values()
+            if self.trees is not None
+        ]
         if has_listeners := self.changes.has_listeners:
             self.changes.prepare(None, gone)
         self.engine.remove_many(gone)
@@ -224,21 +230,22 @@ class Store(BatchStore):
             self.changes.tell(None)
         self.observer.remove(gone)
         self.on_removed(gone)
-        for space, removed in by_space(entries).items():
-            if not space & ELEMENTS:
-                for entry in removed:
-                    self.observer.forget_empty(entry.digest)
-            if self.trees is not None:
-                n = self.buckets.of(removed[0].name).properties.n
-                fingerprints = [versions.fingerprint(entry.digest, entry.value or b"") for entry in removed]
-                digests = b"".join([entry.digest for entry in removed])
-                self.trees.update(n, len(removed), digests, array("Q", fingerprints), bytes(8 * len(removed)))
+        for entry in entries:
+            if not entry.space & ELEMENTS:
+                self.observer.forget_empty(entry.digest)
+        for subtract in removals:
+            subtract()
 
-    def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: bytearray) -> None:
+    def remove_elements(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
         """``remove`` for elements in buckets of property ``n``, with their fingerprints (uint64 each)."""
         self.changes.track_removal(digests)
+        self.remove_records(n, digests, fingerprints)
+        self.on_removed(digests)
+
+    def remove_records(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
+        """Remove records from the engine, the observer and the trees, without telling other listeners."""
+        subtract = self.trees and self.trees.prepare_removal(n, b"".join(digests), fingerprints)
         self.engine.remove_many(digests)
         self.observer.remove(digests)
-        self.on_removed(digests)
-        if self.trees is not None:
-            self.trees.update(n, len(digests), b"".join(digests), fingerprints, bytes(len(fingerprints)))
+        if subtract:
+            subtract()

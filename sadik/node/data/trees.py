@@ -1,11 +1,13 @@
 """The Merkle trees of this node's data. A scan builds them, and every write updates them.
 
 There is one forest for each N that some bucket has. Replicas must compare the same keys, and two nodes may
-share a partition for N=3 but not for N=2. One scan builds a partition's trees for all N.
+share a partition for N=3 but not for N=2. One full scan builds the trees for all N.
 
 The trees are in memory only. They are rebuilt in small steps after a start, a change of N, or an unreadable
-record. Leaves are sums, so the keys of a flushed bucket are subtracted. A wrong leaf costs a comparison of
-its keys, which then corrects it (``correct``).
+record. Meanwhile a write counts only if the scan has passed its key, because the scan counts the others.
+
+Leaves are sums, so the keys of a flushed bucket are subtracted. A wrong leaf costs a comparison of its
+keys, which then corrects it (``correct``).
 
 This module is compiled (``trees.pxd``).
 """
@@ -15,18 +17,22 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
+import numpy as np
+
 from sadik.env.listeners import Listeners
+from sadik.env.page_cache import BLOCK_BYTES
 from sadik.kernels import merkle, versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, in_order
 from sadik.node.buckets.registry import ELEMENTS, Bucket, BucketRegistry
-from sadik.node.buckets.spaces import SkippedSpaces
-from sadik.node.data.pages import fingerprints_of
 from sadik.node.ranges import LAST_DIGEST
 from sadik.node.ranges import digest_range as digest_range
-from sadik.storage.engine import DIGEST_BYTES, Engine, Entry, PackedScan
+from sadik.storage.cold_reads import ColdRead, ColdReads
+from sadik.storage.engine import DIGEST_BYTES, Engine, Entry, by_space
+from sadik.storage.full_scan import FullScan
 
 TREE_BITS_MAX: Final = 20
 """log2 of the leaves of all partitions together: one leaf a key at 1 M keys, 9 MB of memory.
@@ -40,8 +46,6 @@ UNREADABLE_MAX: Final = 4096
 """The most digests of unreadable records that are remembered. A later build finds the others."""
 
 _PAGE_KEYS: Final = 256
-_PACKED_GAIN: Final = 4
-"""A step of building takes this many pages, because it makes no object for a record."""
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
@@ -78,9 +82,11 @@ class Trees:
 
     Args:
         partition_bits: log2 of the cluster's partitions.
-        page_keys: Most keys that a step of building looks at, and calls of the engine, together.
+        page_keys: The most keys that one step subtracts.
     Attributes:
         forests: The trees of all partitions, by N. A missing forest is made when it is asked for.
+        scan: The scan that is building the trees, or None.
+        is_complete: A scan has counted all records.
         unreadable: The digests of unreadable records that wait for repair, the oldest first. True marks a
             record that is lost for good.
         on_unreadable: Called with each such digest when it is met.
@@ -89,16 +95,13 @@ class Trees:
     """
 
     def __init__(self, partition_bits: int, *, page_keys: int = 0) -> None:
-        self._page_keys, self._step_keys = page_keys or _PAGE_KEYS, page_keys or _PACKED_GAIN * _PAGE_KEYS
+        self._page_keys = page_keys or _PAGE_KEYS
         self.partition_bits = partition_bits
         self.leaf_bits = leaf_bits_for(partition_bits)
         self.partitions = 1 << partition_bits
         self.forests: dict[Copies, merkle.Forest] = {}
-        self._built = bytearray(self.partitions)
-        # The partition that is being scanned, or -1, and the last digest that the scan has read.
-        self._at = -1
-        self._after = b""
-        self._skipped: SkippedSpaces | None = None
+        self.scan: FullScan | None = None
+        self.is_complete = False
         self._rebuilds = 0
         self._corrected = 0
         self._unreadable = 0
@@ -113,20 +116,57 @@ class Trees:
             digests: ``16 * count`` bytes. before, after: Fingerprints, uint64 each; a digest may occur
                 several times.
         """
+        before, after = (self._counted(count, digests, column) for column in (before, after))
         self.forest(n).update_many(count, digests, before, after)
+
+    def prepare_removal(self, n: Copies, digests: bytes, fingerprints: Buffer) -> Callable[[], None]:
+        """Return a function that subtracts some records. The engine removes them before that is called."""
+        count = len(digests) // DIGEST_BYTES
+        counted = self._counted(count, digests, fingerprints)
+        return partial(self.forest(n).update_many, count, digests, counted, bytes(8 * count))
+
+    def _counted(self, count: int, digests: Buffer, fingerprints: Buffer) -> Buffer:
+        """Replace the fingerprints of the keys that the scan has yet to count by 0."""
+        if self.scan is None:
+            return fingerprints
+        ahead = np.frombuffer(self.scan.are_ahead(memoryview(digests)[: DIGEST_BYTES * count]), np.bool_)
+        return (np.frombuffer(memoryview(fingerprints), np.uint64, count) * ~ahead).tobytes()
 
     def rebuild(self) -> None:
         """Build all trees anew: the data has changed in other ways than by ``update``."""
         self.forests.clear()
-        self._built = bytearray(self.partitions)
-        self._at = -1
+        self.scan, self.is_complete = None, False
         self._rebuilds += 1
+
+    def begin_scan(self, scan: FullScan) -> None:
+        """Empty the trees for a scan that has just started."""
+        self.forests.clear()
+        self.scan = scan
+
+    def add_page(self, page: Sequence[Entry] | None, buckets: BucketRegistry) -> None:
+        """Count the page that the scan has just returned. None completes the trees."""
+        if page is None:
+            self.scan, self.is_complete = None, True
+            return
+        for entry in page:
+            if entry.value is None:
+                self._unreadable += 1
+                self.note_unreadable(entry.digest)
+        for entries in by_space([entry for entry in page if entry.value is not None]).values():
+            if (bucket := bucket_of(entries[0], buckets.get)) is not None:
+                self._add(bucket, entries)
+
+    def _add(self, bucket: Bucket, entries: Sequence[Entry]) -> None:
+        digests, fingerprints = fingerprints_of(entries)
+        self.update(
+            bucket.properties.n, len(fingerprints), digests, bytes(8 * len(fingerprints)), fingerprints
+        )
 
     def retire(self, engine: Engine, space: int, n: Copies) -> None:
         """Retire the space of a flushed bucket with ``n`` copies, and subtract its keys from the trees.
 
-        A small space is subtracted at once, and a large one by ``build_step``. Until then the engine shows a
-        key's old record to a write, so the write subtracts it.
+        A small space is subtracted at once, and a large one by ``subtract_step``. Until then the engine shows
+        a key's old record to a write, so the write subtracts it.
 
         Raises:
             StorageError: The engine refused.
@@ -134,8 +174,10 @@ class Trees:
         if (page := self._whole_space(engine, space)) is None:
             self.leaving[space] = n, b""
             return
+        subtract = page and self.prepare_removal(n, *fingerprints_of(page))
         engine.retire(space)
-        self._subtract(n, page)
+        if subtract:
+            subtract()
 
     def add_bucket(self, engine: Engine, bucket: Bucket) -> None:
         """Add the records of a bucket that has switched to its staged copy. Many records need a rebuild."""
@@ -145,10 +187,7 @@ class Trees:
             # A rebuild is also faster than the subtraction of the old records.
             self.drop_leaving(engine)
             return
-        digests, fingerprints = _fingerprints([entry for page in pages for entry in page or ()])
-        self.update(
-            bucket.properties.n, len(fingerprints), digests, bytes(8 * len(fingerprints)), fingerprints
-        )
+        self._add(bucket, [entry for page in pages for entry in page or ()])
 
     def drop_leaving(self, engine: Engine) -> None:
         """Retire the spaces of flushed buckets at once, and build all trees anew."""
@@ -175,12 +214,15 @@ class Trees:
     def partition_of(self, digest: bytes) -> int:
         return int.from_bytes(digest, "big") >> (8 * DIGEST_BYTES - self.partition_bits)
 
-    def is_built(self, partition: int) -> bool:
-        return bool(self._built[partition]) and not self.leaving
+    @property
+    def are_built(self) -> bool:
+        """True if the trees may be compared."""
+        return self.is_complete and not self.leaving
 
     def roots(self, n: Copies, partitions: Buffer) -> bytes:
-        """The root of each partition (uint32 each) for ``n``, 16 bytes; zeros where it is not built."""
-        return self.forest(n).roots(partitions)
+        """The root of each partition (uint32 each) for ``n``, 16 bytes; zeros until a scan has ended."""
+        roots = self.forest(n).roots(partitions)
+        return roots if self.is_complete else bytes(len(roots))
 
     def tree(self, n: Copies, partition: int) -> merkle.Tree:
         """The tree of a built partition. It is read-only, and valid until the event loop's next turn."""
@@ -200,109 +242,51 @@ class Trees:
         self.update(n, 1, digest, array("Q", [held]), array("Q", [total]))
         self._corrected += 1
 
-    def build_step(self, engine: Engine, buckets: BucketRegistry) -> bool:
-        """Subtract some flushed keys, or scan some keys of unbuilt partitions; False if none is left.
+    def subtract_step(self, engine: Engine, cold_reads: ColdReads) -> bool:
+        """Subtract some keys of flushed buckets; False if none was left.
 
         Raises:
-            StorageError: The engine refused; the next step goes on from the same place.
+            ColdRead, StorageError: The next step goes on from the same place.
         """
-        if self.leaving:
-            # This comes first: the scan skips flushed keys, so it must not pass them while they are readable.
-            self._subtract_some(engine)
-            return True
-        keys_left = self._step_keys
-        while keys_left > 0 and (partition := self._built.find(0)) >= 0:
-            start, last = digest_range(partition, self.partition_bits)
-            if partition != self._at:
-                self._at, self._after = partition, start
-                for forest in self.forests.values():
-                    forest.begin(partition)
-            keys_left -= self._extend(engine, buckets, last, keys_left) + 1
-            if self._after < last:
-                return True
-            for forest in self.forests.values():
-                forest.finish(partition)
-            self._built[partition], self._at = 1, -1
-        return keys_left < self._step_keys
-
-    def part_built(self) -> float:
-        return self.statistics().built / self.partitions
-
-    def statistics(self) -> TreeStatistics:
-        built = 0 if self.leaving else self._built.count(1)
-        return TreeStatistics(self.partitions, built, self._rebuilds, self._corrected, self._unreadable)
-
-    def _subtract_some(self, engine: Engine) -> None:
+        if not self.leaving:
+            return False
         space, (n, after) = next(iter(self.leaving.items()))
-        page = engine.scan(after, LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
-        if not page:
+        try:
+            page = cold_reads.in_step(
+                partial(engine.scan, after, LAST_DIGEST, self._page_keys, _PAGE_BYTES, space)
+            )
+        except ColdRead:
+            if engine.count(space) * BLOCK_BYTES < sum(map(engine.count_bytes, engine.spaces())):
+                raise
+            # A rebuild reads less from the disk than a block for each flushed key.
+            self.drop_leaving(engine)
+            return True
+        if page:
+            subtract = self.prepare_removal(n, *fingerprints_of(page))
+            engine.retire_keys(space, [entry.digest for entry in page])
+            subtract()
+            self.leaving[space] = n, page[-1].digest
+        else:
             engine.retire(space)
             del self.leaving[space]
-            return
-        engine.retire_keys(space, [entry.digest for entry in page])
-        self._subtract(n, page)
-        self.leaving[space] = n, page[-1].digest
+        return True
 
-    def _subtract(self, n: Copies, entries: Sequence[Entry]) -> None:
-        """Subtract entries from the trees after the engine has retired them."""
-        digests, fingerprints = _fingerprints(entries)
-        if digests:
-            self.update(n, len(fingerprints), digests, fingerprints, bytes(8 * len(fingerprints)))
+    def part_built(self) -> float:
+        return float(self.are_built) if self.scan is None else self.scan.part_done()
+
+    def statistics(self) -> TreeStatistics:
+        built = self.partitions * self.are_built
+        return TreeStatistics(self.partitions, built, self._rebuilds, self._corrected, self._unreadable)
 
     def forest(self, n: Copies) -> merkle.Forest:
         """The trees of all buckets with one N."""
         found = self.forests.get(n)
         if found is None:
-            found = self.forests[n] = self._new_forest(n)
+            found = self.forests[n] = merkle.Forest(self.partition_bits, self.leaf_bits)
         return found
 
-    def _new_forest(self, n: Copies) -> merkle.Forest:
-        """Make an empty forest for a new N, with the same build progress as the other forests."""
-        forest = merkle.Forest(self.partition_bits, self.leaf_bits)
-        for partition in range(self.partitions):
-            if self._built[partition]:
-                forest.begin(partition)
-                forest.finish(partition)
-        if self._at >= 0:
-            forest.begin(self._at)
-            if self._after != digest_range(self._at, self.partition_bits)[0]:
-                forest.extend(self._at, self._after, 0, b"", b"")
-        return forest
 
-    def _extend(self, engine: Engine, buckets: BucketRegistry, last: bytes, count: int) -> int:
-        """Add the next page of the partition that is being built; returns the number of its records."""
-        if self._skipped is None or self._skipped.buckets is not buckets:
-            self._skipped = SkippedSpaces(buckets)
-        skipped = {
-            n: self._skipped.for_copies(n) for n in sorted({*buckets.copies(), *self.forests}, key=in_order)
-        }
-        pages: dict[Copies, PackedScan] = {}
-        # All forests advance together, so a page that reaches further than another one is read again.
-        while stale := [n for n in skipped if n not in pages or pages[n].last > last]:
-            pages[stale[0]] = page = engine.scan_packed(
-                self._after, last, count, _PAGE_BYTES, skipped[stale[0]]
-            )
-            last = page.last
-        if engine.losses or any(page.unreadable for page in pages.values()):
-            self.note_unreadable_in(engine, last)
-        for n, page in pages.items():
-            if page.taken or n in self.forests:
-                self.forest(n).extend(self._at, last, page.taken, page.digests, fingerprints_of(page))
-        self._after = last
-        return sum([page.taken for page in pages.values()])
-
-    def note_unreadable_in(self, engine: Engine, last: bytes) -> None:
-        """Find the unreadable records of a page, also those of exact buckets."""
-        after = self._after
-        while entries := engine.scan(after, last, self._page_keys, _PAGE_BYTES):
-            after = entries[-1].digest
-            for entry in entries:
-                if entry.value is None:
-                    self._unreadable += 1
-                    self.note_unreadable(entry.digest)
-
-
-def _fingerprints(entries: Sequence[Entry]) -> tuple[bytes, array[int]]:
+def fingerprints_of(entries: Sequence[Entry]) -> tuple[bytes, array[int]]:
     """The digests and the fingerprints of the readable entries."""
     readable = [(entry.digest, entry.value) for entry in entries if entry.value is not None]
     fingerprints = array("Q", [versions.fingerprint(digest, value) for digest, value in readable])

@@ -10,8 +10,9 @@
 * A key with nothing left is removed from the engine.
 
 Expired keys are found by their deadlines (``Store.deadlines``), and tombstones by their flag
-(``sweeping.py``). A slow full scan finds the rest, and the garbage from before a restart. Each step reads a
-page, decides by a pure function (``data/pruning.py``), and writes the changes as one batch.
+(``sweeping.py``). The full scan (``node/full_scans.py``) finds the rest, and the garbage from before a
+restart. Each step reads a page, decides by a pure function (``data/pruning.py``), and writes the changes as
+one batch.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from sadik.env.clock import Clock
 from sadik.errors import StorageError, StorageFull
@@ -31,7 +33,7 @@ from sadik.node.data.pruning import collect
 from sadik.node.data.records import Record
 from sadik.node.data.store import Store
 from sadik.node.garbage_collection.sweeping import TombstoneSweeper
-from sadik.node.ranges import LAST_DIGEST
+from sadik.storage.cold_reads import ColdRead
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 _PAGE_KEYS = 256
@@ -66,6 +68,8 @@ class Collector:
     """The garbage collector of one node. A feature with records of its own extends it (``hooks.py``).
 
     Attributes:
+        is_first_scan: The deadlines are incomplete until the next full scan ends.
+        is_scanning: The pages since ``begin_scan`` count as one scan.
         reduced: The number of version sets that were pruned.
         expired: The number of keys whose TTL has elapsed.
         expiring: Keys with a TTL per bucket, as of the last full scan.
@@ -78,8 +82,7 @@ class Collector:
         self._store, self._clock, self._horizon_ms = store, clock, horizon_ms
         self._collect_exact = collect_exact
         self.reduced = self.expired = self._removed = 0
-        self._after = b""
-        self._is_first_round = True
+        self.is_first_scan, self.is_scanning = True, False
         self.expiring: dict[bytes, int] = {}
         self._counting: dict[bytes, int] = {}
         # The records with a TTL that this scan has found.
@@ -101,30 +104,29 @@ class Collector:
         Until then no replica may purge the tombstones of that time. It could recreate such a key, and the new
         record would replace the one that hides the data.
         """
-        if self._is_first_round or not self._tombstones.has_swept(since_ms):
+        if self.is_first_scan or not self._tombstones.has_swept(since_ms):
             return False
         return not 0 <= self._store.deadlines.first <= since_ms
 
-    def step(self) -> bool:
-        """Prune the next page of the full scan; False at its end. A ``StorageError`` skips the page."""
-        page = self._store.engine.scan(self._after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES)
-        if not page:
-            self._after, self._is_first_round = b"", False
-            self.expiring, self._counting = self._counting, {}
-            self.sibling_keys, self._sibling_keys = self._sibling_keys, 0
-            self.siblings_max, self._siblings_max = self._siblings_max, 0
-            awaited, self._awaited = self._awaited, 0
-            if len(self._store.deadlines) > 2 * awaited + _OBSOLETE_MAX:
-                # Most deadlines belong to keys that were flushed or overwritten. The next round finds the
-                # valid ones again.
-                self._store.deadlines, self._is_first_round = deadlines.Deadlines(), True
-            return False
-        self._after = page[-1].digest
-        self._prune_page(page, self._clock.wall_ms() - GRACE_MS)
-        return True
+    def begin_scan(self) -> None:
+        self.is_scanning, self._counting = True, {}
+        self._awaited = self._sibling_keys = self._siblings_max = 0
+
+    def prune_page(self, page: Sequence[Entry]) -> None:
+        """Prune a page of the full scan. Digest order keeps the elements of a collection together."""
+        self._prune_page(sorted(page), self._clock.wall_ms() - GRACE_MS)
+
+    def end_scan(self) -> None:
+        self.is_first_scan = self.is_scanning = False
+        self.expiring = self._counting
+        self.sibling_keys, self.siblings_max = self._sibling_keys, self._siblings_max
+        if len(self._store.deadlines) > 2 * self._awaited + _OBSOLETE_MAX:
+            # Most deadlines belong to keys that were flushed or overwritten. The next scan finds the valid
+            # ones again.
+            self._store.deadlines, self.is_first_scan = deadlines.Deadlines(), True
 
     def _prune_page(self, page: Sequence[Entry], now_ms: int) -> None:
-        if self._is_first_round:
+        if self.is_first_scan:
             self._schedule_expiry(page, now_ms)
         records = self._with_buckets(page)
         self._to_leaders([entry for entry, bucket in records if bucket.is_exact], now_ms)
@@ -137,12 +139,7 @@ class Collector:
 
     def walk_again(self) -> None:
         """Restart the first scan, because the digests of some keys have changed."""
-        self._after, self._is_first_round, self._counting = b"", True, {}
-        self._awaited = self._sibling_keys = self._siblings_max = 0
-
-    def walk_first(self) -> bool:
-        """Do a ``step`` of the first scan, which restores the deadlines after a restart."""
-        return self._is_first_round and self.step()
+        self.is_first_scan, self.is_scanning = True, False
 
     def expire(self) -> bool:
         """Remove some expired values and old tombstones; False if none is left.
@@ -177,14 +174,15 @@ class Collector:
 
     @contextmanager
     def _read_due(self, digests: bytes, due_ms: int) -> Iterator[list[tuple[Entry, Bucket]]]:
-        """Read a page of due records. The rest keep their deadlines, as all do after a ``StorageError``."""
+        """Read a page of due records. The rest keep their deadlines, as all do after an error."""
         try:
-            entries = self._store.engine.entries(digests, _PAGE_BYTES)
+            store = self._store
+            entries = store.cold_reads.in_step(partial(store.engine.entries, digests, _PAGE_BYTES))
             if sum([len(entry.value or b"") for entry in entries]) >= _PAGE_BYTES:
                 digests = self._defer(digests, entries[-1].digest, due_ms)
             # A key that was written several times may have several deadlines.
             yield self._with_buckets({entry.digest: entry for entry in entries}.values())
-        except StorageError:
+        except (ColdRead, StorageError):
             self._defer(digests, b"", due_ms)
             raise
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from sadik.kernels import versions
@@ -62,12 +63,14 @@ class TombstoneSweeper:
         return False
 
     def step(self, now_ms: int) -> bool:
-        """Read a page of dead records; False if no sweep is due. After a ``StorageError`` it is read anew."""
+        """Read a page of dead records; False if no sweep is due. After an error it is read again."""
         if self._after is None and not self._begin():
             return False
         engine, began_ns = self._store.engine, self._clock.monotonic_ns()
         self._proven = min(self._proven, self._store.proven_max)
-        page = engine.scan_packed(self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
+        page = self._store.cold_reads.in_step(
+            partial(engine.scan_packed, self._after or b"", LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, dead=True)
+        )
         gone: list[Entry] = []
         wanted = sift(page, engine, self._store.buckets, self._store.proven_max, self._exact, self._hiding)
         readable = [entry for entry in engine.entries(wanted) if entry.value]

@@ -25,6 +25,7 @@ from sadik.node.repair.hint_records import Hint
 from sadik.node.repair.hint_replay import Primaries
 from sadik.node.repair.hints import HintPage, HintStore
 from sadik.node.repair.holdings import WithoutForgotten
+from sadik.storage.log_engine import LogEngine
 
 _PAGE_KEYS: Final = 512
 _PAGE_HINTS: Final = 256
@@ -62,11 +63,18 @@ class PartialProofs:
         """Scan more records. Returns True once the census is complete."""
         until_ns = self._now_ns() + _SLICE_NS
         while not self._has_census and (began_ns := self._now_ns()) < until_ns:
-            if page := self._store.engine.scan(self.census.last, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
+            if page := self._next_keys():
                 self.census.add_page(page)
             self._has_census = not page
             await self._pace.rest(self._now_ns() - began_ns)
         return self._has_census
+
+    def _next_keys(self) -> list[tuple[bytes, int]]:
+        engine, after = self._store.engine, self.census.last
+        if isinstance(engine, LogEngine):
+            return engine.keys_after(after, _PAGE_KEYS)
+        page = engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES)
+        return [(entry.digest, 0 if entry.value is None else entry.space) for entry in page]
 
     async def discard_hints(self, proof: Proof, absent: Collection[NodeId], ask: AskPrimary) -> bool:
         """Check more of the version sets that are kept for absent nodes. Returns True after the last one."""

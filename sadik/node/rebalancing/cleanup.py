@@ -132,10 +132,9 @@ class PartitionCleanup:
             after, last = digest_range(partition, self._bits)
             left = 0
             while after != last:
+                page = await self._store.cold_reads.read(partial(self._read_page, n, after, last))
                 if self._layout() != layout:
                     return empty
-                others = self._skipped.for_copies(n)
-                page = self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, others)
                 if page.unreadable:
                     left += self._drop_corrupt(n, after, page.last)
                 if page.taken:
@@ -147,6 +146,11 @@ class PartitionCleanup:
             if not left:
                 empty.add(partition)
         return empty
+
+    def _read_page(self, n: Copies, after: bytes, last: bytes) -> PackedScan:
+        # A wait for the disk is no work.
+        self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - _STEP_NS)
+        return self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(n))
 
     def _drop_corrupt(self, n: Copies, after: bytes, last: bytes) -> int:
         """Remove the permanently corrupt records of a page; returns the number of other unreadable ones.
@@ -246,17 +250,11 @@ class PartitionCleanup:
 
     def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, taken: KeyMask) -> int:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
-        engine, trees = self._store.engine, self._store.trees
-        stored = engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
+        stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
         now = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
         going = np.flatnonzero(taken & (now == fingerprints))
         digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * going).tolist()]
-        engine.remove_many(digests)
-        self._store.observer.remove(digests)
-        if trees is not None:
-            trees.update(
-                n, len(digests), b"".join(digests), fingerprints[going].tobytes(), bytes(8 * len(digests))
-            )
+        self._store.remove_records(n, digests, fingerprints[going].tobytes())
         self.progress.keys += len(digests)
         self.progress.bytes += (len(page.names) + len(page.values)) * len(digests) // page.taken
         return len(digests)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from sadik.comms.messages import Kind, encode
@@ -20,6 +21,7 @@ from sadik.node.ranges import partition_ranges
 from sadik.node.rebalancing.copy_messages import PARTITIONS_MAX, CopyPage, CopyRequest, decode_request
 from sadik.node.repair.exchange_messages import unpack
 from sadik.storage.engine import Engine
+from sadik.storage.log_engine import cold_reads_of
 
 PAGE_KEYS: Final = 1024
 """The most keys in a page. Each call of the engine counts as a key, too."""
@@ -46,7 +48,7 @@ class CopySource:
         pace: Pace,
         clock: Clock,
     ) -> None:
-        self._engine, self._buckets = engine, buckets
+        self._engine, self._buckets, self._cold_reads = engine, buckets, cold_reads_of(engine)
         self._skipped = SkippedSpaces(buckets)
         self._bits = partition_bits
         self._bytes_max = bytes_max
@@ -59,12 +61,16 @@ class CopySource:
 
     async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read a page, and rest for it. The caller must send it at once."""
-        began_ns = self._clock.monotonic_ns()
-        page = self.page(request, reason)
-        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        page = await self._cold_reads.read(partial(self._counted_page, request, reason))
         await self._pace.rest_before_reply()
         # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
         return self.page(request, reason) if self._buckets.caches else page
+
+    def _counted_page(self, request: CopyRequest, reason: int) -> CopyPage:
+        began_ns = self._clock.monotonic_ns()
+        page = self.page(request, reason)
+        self._pace.count(self._clock.monotonic_ns() - began_ns, len(page.packet))
+        return page
 
     def page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read the next page of version sets of some partitions.

@@ -69,8 +69,8 @@ class ExchangeResponder:
             return messages.Flags(_OTHER_LAYOUT, b"")
         ours = messages.split(self._trees.roots(question.n, messages.pack(partitions, 4)), merkle.HASH_BYTES)
         flags = [
-            int(mine != root) if self._trees.is_built(partition) else messages.UNBUILT
-            for partition, mine, root in zip(partitions, ours, theirs, strict=True)
+            int(mine != root) if self._trees.are_built else messages.UNBUILT
+            for mine, root in zip(ours, theirs, strict=True)
         ]
         damaged = self._holdings.unreadable_partitions()
         return messages.Flags("", bytes(flags), messages.pack([p for p in partitions if p in damaged], 2))
@@ -84,7 +84,7 @@ class ExchangeResponder:
         hashes: list[bytes] = []
         unbuilt: list[int] = []
         for partition, group in groupby(nodes, lambda node: node // width):
-            if self._trees.is_built(partition):
+            if self._trees.are_built:
                 wanted = messages.pack([node % width for node in group], 4)
                 hashes.append(self._trees.tree(question.n, partition).children(question.level, wanted))
             else:

@@ -161,7 +161,7 @@ class MerkleComparison:
         await wait_for_flushes(self._trees)
         shared = self._shared(n)
         self._progress.partitions_total += len(shared)
-        built = [partition for partition in shared if self._trees.is_built(partition)]
+        built = shared if self._trees.are_built else []
         self._skip(len(shared) - len(built))
         self._missed.clear()
         self.covered.clear()
@@ -213,7 +213,7 @@ class MerkleComparison:
     async def _descend(self, n: Copies, partitions: Sequence[int]) -> list[int]:
         """The leaves in which some partitions differ, numbered over all partitions."""
         await wait_for_flushes(self._trees)
-        built = [partition for partition in partitions if self._trees.is_built(partition)]
+        built = partitions if self._trees.are_built else []
         self._missed.update(set(partitions) - set(built))
         # Keep these trees, because a rebuild during the descent would show false differences.
         trees = {partition: self._trees.tree(n, partition) for partition in built}

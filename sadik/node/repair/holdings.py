@@ -171,7 +171,7 @@ class ExchangeStore:
         rest = 8 * DIGEST_BYTES - self.bits
         first = -(-(int.from_bytes(after, "big") + bool(after)) >> rest)
         stop = (int.from_bytes(last, "big") + 1) >> rest
-        if first < stop and self.trees.is_built(first >> self.trees.leaf_bits):
+        if first < stop and self.trees.are_built:
             width = 1 << self.trees.leaf_bits
             sums = self.trees.sums(n, first // width)[first % width :]
             for leaf, held in zip(range(first, stop), sums, strict=False):

@@ -28,6 +28,7 @@ from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.repair.hints import HintStore
 from sadik.node.replica.hinted_reads import compare_with_hints
+from sadik.storage.cold_reads import ColdRead
 from sadik.storage.service import SyncService
 
 log = logging.getLogger("sadik.replica")
@@ -159,11 +160,20 @@ class ReplicaService:
         except ProtocolError as error:
             self._on_malformed_reads(messages, error)
             return
+        cold_reads = self._store.cold_reads
+        cold_reads.defers = True
+        try:
+            if self._hints.has_sets and self._hints.may_have_sets(digests):
+                compared = compare_with_hints(self._store, self._hints, digests, fingerprints)
+            else:
+                compared = self._store.compare(count, digests, fingerprints)
+        except ColdRead as cold:
+            cold_reads.defers = False
+            cold_reads.defer_messages(cold, messages, self._on_reads)
+            return
+        finally:
+            cold_reads.defers = False
         self._reads_served.value += count
-        if self._hints.has_sets and self._hints.may_have_sets(digests):
-            compared = compare_with_hints(self._store, self._hints, digests, fingerprints)
-        else:
-            compared = self._store.compare(count, digests, fingerprints)
         first = 0
         for number, (node, frame) in enumerate(messages):
             stop = stops[number]

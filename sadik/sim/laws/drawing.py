@@ -32,6 +32,7 @@ _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
 _OVERLOAD_SHARE: Final = 0.12
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
+_COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
 """Nodes with the shipped intervals forget a delete within this time."""
@@ -91,6 +92,7 @@ def draw_trial(seed: int) -> TrialPlan:
         skew_ms=rng.choice(_SKEWS_MS),
         pages=rng.getrandbits(30) if rng.random() < 0.6 else 0,
         aftermath_s=_FORGETTING_S if waits_long else 2.0,
+        cold_read_ms=random.Random(f"page cache {seed}").choice(_COLD_READS_MS),
     )
     if shape is not None:
         plan = replace(plan, nodes=shape[0], sites=shape[1], processes=plan.processes * (shape[0] < 5))

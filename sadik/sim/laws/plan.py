@@ -96,6 +96,7 @@ class TrialPlan:
         processes: The process counts of the first nodes. The others have one process.
         absent: The number of nodes that are dead or cut off during all episodes.
         awaits_proofs: Whether the faults wait until the other nodes have purged tombstones without them.
+        cold_read_ms: The mean time of a disk read, if the simulated page caches are too small for the data.
     """
 
     seed: int
@@ -113,6 +114,7 @@ class TrialPlan:
     processes: tuple[Annotated[int, Meta(ge=1, le=8)], ...] = ()
     absent: Annotated[int, Meta(ge=0)] = 0
     awaits_proofs: bool = False
+    cold_read_ms: Annotated[int, Meta(ge=0)] = 0
 
     @property
     def has_users(self) -> bool:
@@ -141,6 +143,7 @@ class TrialPlan:
         lines[0] += f", {self.sites} sites" if self.sites else ""
         lines[0] += f", processes {'+'.join(map(str, self.processes))}" if self.processes else ""
         lines[0] += f", {self.absent} absent" if self.absent else ""
+        lines[0] += f", cold reads of {self.cold_read_ms} ms" if self.cold_read_ms else ""
         for one in self.buckets:
             properties = "".join(f" {name}={value}" for name, value in one.properties.items())
             clients = ", ".join(one.workloads) + f" at {one.site}" * bool(one.site)

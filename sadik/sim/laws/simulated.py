@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import product
 from typing import Any, Final
 
@@ -97,6 +98,8 @@ class SimulatedMachines:
         self._rotten: set[str] = set()
         for node in self._nodes.values():
             node.on_start = self._on_start
+            if plan.cold_read_ms:
+                node.cold_read_s = partial(cluster.network.rng.expovariate, 1000 / plan.cold_read_ms)
 
     def now_ms(self) -> float:
         """The true Unix time."""

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Any, Final
 
 from sadik.api.full_node import FullNode
@@ -97,6 +98,7 @@ class SimNode(Machine):
         self._witness = witness
         self._seed = seed
         self.sync_s = sync_s
+        self.cold_read_s: Callable[[], float] | None = None
         self._with_http = with_http
         self._main: asyncio.Task[None] | None = None
         self._stopping: asyncio.Event | None = None
@@ -132,7 +134,10 @@ class SimNode(Machine):
     async def _run(self, process: Process) -> None:
         self._stopping = asyncio.Event()
         entropy = SeededEntropy(f"{self._seed}/{self.name}/{self.runs}")
-        worker = SimWorker(self._loop, self.sync_s)
+        worker = SimWorker(self._loop, self.sync_s, self.cold_read_s)
+        self.disk.page_cache.is_small = is_cold = self.cold_read_s is not None
+        # A major page fault in each tick makes the node forget which pages it has fetched.
+        faults = count(step=is_cold)
         config = self.config
         policies, may_gather = node_policies(self.policies, self.policy)
         leftovers = contextlib.ExitStack()
@@ -144,6 +149,7 @@ class SimNode(Machine):
             files=self.disk,
             policies=policies,
             registry=Registry(process=self._with_http),
+            usage=lambda: (0, next(faults)),
             open_engine=partial(self._open_engine, opener),
             open_hint_engine=partial(self._open_hint_engine, opener),
         )

@@ -22,10 +22,11 @@ import errno
 import os
 import posixpath
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Final
 
+from sadik.env.page_cache import WINDOW_BLOCKS, PageCache
 from sadik.kernels.buffers import Buffer
 from sadik.sim.runtime.disk import KEEPS, Directory, Inode, Keep, Node, copied
 from sadik.sim.runtime.disk_faults import CrashPoint, DiskOperation, Fault, FaultScript
@@ -140,6 +141,19 @@ class SimLock:
         self._held = False
 
 
+class SimPageCache(PageCache):
+    """A page cache with all data. If ``is_small``, a node finds only what it has just fetched or written."""
+
+    def __init__(self) -> None:
+        self.is_small = False
+
+    def cached_blocks(self, view: Buffer) -> int:
+        return 0 if self.is_small else (1 << WINDOW_BLOCKS) - 1
+
+    def load(self, views: Iterable[Buffer], waits: bool) -> None:
+        """Do nothing, because the simulated worker takes the time of the disk."""
+
+
 class SimFiles:
     """A simulated disk that implements ``env.files.Files``. Relative paths start at ``/``.
 
@@ -165,6 +179,7 @@ class SimFiles:
         self.capacity_bytes = capacity_bytes
         self.file_bytes_max = file_bytes_max
         self.script = FaultScript()
+        self.page_cache = SimPageCache()
         self.locked: set[str] = set()
         self.life = 0
         self._root = Directory()

@@ -51,11 +51,17 @@ class SimWorker:
 
     Args:
         takes_s: Gives the duration of the next job.
+        computes_s: Gives that of the next computation or disk read. By default these take no time.
     """
 
-    def __init__(self, loop: VirtualLoop, takes_s: Callable[[], float] = lambda: 0.0) -> None:
+    def __init__(
+        self,
+        loop: VirtualLoop,
+        takes_s: Callable[[], float] = lambda: 0.0,
+        computes_s: Callable[[], float] | None = None,
+    ) -> None:
         self._loop = loop
-        self._takes_s = takes_s
+        self._takes_s, self._computes_s = takes_s, computes_s
         self._busy_until_s = 0.0
         self._waiting: list[tuple[Work, Done]] = []
 
@@ -65,7 +71,10 @@ class SimWorker:
         self._loop.call_at(self._busy_until_s, self._run)
 
     def compute(self, work: Work, done: Done) -> None:
-        self._loop.call_soon(lambda: done(_run_job(work)))
+        if self._computes_s is None:
+            self._loop.call_soon(lambda: done(_run_job(work)))
+        else:
+            self._loop.call_later(self._computes_s(), lambda: done(_run_job(work)))
 
     def _run(self) -> None:
         # ``close`` may have run the job already.

@@ -202,7 +202,7 @@ def test_evicting_the_tombstone_of_an_expired_key_revives_nothing(policy, comman
             for command in commands:
                 await write(cache, command)
             first, _, late = replicas_of(cache)
-            one.node(late).collector.expire = one.node(late).collector.step = lambda: False
+            one.node(late).collector.expire = one.node(late).scans.step = lambda: False
             await one.pass_s(1.15)
             one.node(first).collector.expire()
             await one.wait_until(lambda: versions.is_dead(one.holds(first, b"k")))

@@ -93,7 +93,7 @@ def test_popped_jobs_and_expired_fields_go_without_the_walk():
         async with exact_cluster(3) as one:
             await one.pass_s(2)
             for life in one.lives.values():
-                life.node.collector.step = lambda: False
+                life.node.scans.step = lambda: False
             for line in ("RPUSH q a b c", "LPOP q 2", "HSET h f v g w", "PEXPIRE h 10"):
                 assert not (await call(one, "n1", *line.split())).startswith(b"-")
             await one.pass_s(65)

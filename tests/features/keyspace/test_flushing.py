@@ -148,7 +148,7 @@ def test_flushed_keys_stay_gone_when_the_bucket_becomes_strongly_consistent():
             await caller("MSET", *(word for key in keys for word in (key, "old")))
             slots = bool(nodes.node("n1").buckets.get(BUCKET).properties.slots)
             for name in nodes.names:
-                nodes.node(name).trees.build_step = lambda engine, buckets: False
+                nodes.node(name).trees.subtract_step = lambda engine, cold_reads: False
             assert await caller("FLUSHDB") == OK
             assert nodes.node("n1").trees.leaving
             assert (await set_properties(caller, consistent=True, slots=slots))["consistent"]

@@ -51,7 +51,7 @@ def test_trees_lose_a_flushed_bucket_while_it_is_written_to(engine: str) -> None
             assert await other.call(b"MSET", b"a", b"1", b"b", b"2") == OK
             keys = await write_keys(one, "n1", 2000)
             nodes = [one.node(name) for name in one.names]
-            await one.wait_until(lambda: all(node.trees.is_built(0) for node in nodes))
+            await one.wait_until(lambda: all(node.trees.are_built for node in nodes))
             before = [node.trees.statistics().rebuilds for node in nodes]
             client = one.connect("n2")
             assert await client.call(b"FLUSHDB") == OK
@@ -60,7 +60,7 @@ def test_trees_lose_a_flushed_bucket_while_it_is_written_to(engine: str) -> None
             for key in keys[::7]:
                 assert (await one.set("n3", key, b"new")).ok
             assert await client.call(b"DBSIZE") == b":%d\r\n" % len(keys[::7])
-            await one.wait_until(lambda: all(node.trees.is_built(0) for node in nodes))
+            await one.wait_until(lambda: all(node.trees.are_built for node in nodes))
             assert [node.trees.statistics().rebuilds for node in nodes] == before
             for node in nodes:
                 assert all(root.kept == root.rebuilt for root in merkle_roots(node))

@@ -14,7 +14,7 @@ from sadik.node.data.batch_store import NOT_STORED
 from sadik.node.data.trees import Trees
 from tests.clocks import HandClock
 from tests.node.cluster import FaultyMemory
-from tests.node.store import put, record_of, separate_store, store_of, written_items
+from tests.node.store import build_trees, put, record_of, separate_store, store_of, written_items
 
 
 def test_replicas_that_merge_the_same_hold_the_same() -> None:
@@ -101,15 +101,12 @@ def test_each_bucket_of_a_batch_counts_in_the_trees_of_its_own_n() -> None:
     here, there = separate_store(2)
     here.trees = Trees(2)
     here.buckets.set_properties(b"two", BucketProperties(n=2))
-    while here.trees.build_step(here.engine, here.buckets):
-        pass
+    build_trees(here.trees, here.engine, here.buckets)
     (sent,) = written_items(there)
     names = [digest.address_name(b"two", b"k%d" % number) for number in range(3)]
     other = [(digest.digest(name), name, one) for name, (_, _, one) in zip(names, sent, strict=True)]
     here.merge_items([sent[0], *other, *sent[1:]])
-    built = Trees(2)
-    while built.build_step(here.engine, here.buckets):
-        pass
+    built = build_trees(Trees(2), here.engine, here.buckets)
     assert built.counts == here.trees.counts == [2, 3]
     for n, partition in product((2, 3), range(4)):
         assert here.trees.sums(n, partition) == built.sums(n, partition)

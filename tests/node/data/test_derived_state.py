@@ -90,7 +90,7 @@ def test_trees_take_in_a_converted_bucket(count):
     side.build()
     side.fill(range(count))
     side.trees.add_bucket(side.engine, side.buckets.get(BUCKET))
-    assert side.trees.is_built(0) == (count == 5)
+    assert side.trees.are_built == (count == 5)
     side.build()
     assert side.roots() == trees.roots(3, array("I", range(8)))
 

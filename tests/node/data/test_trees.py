@@ -6,6 +6,7 @@ from array import array
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
+from unittest.mock import Mock, patch
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,8 +15,13 @@ from sadik.kernels import digest, merkle, versions
 from sadik.kernels.buffers import Buffer
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.node.data.trees import Trees, leaf_bits_for
+from sadik.node.full_scans import FullScans
+from sadik.sim.nodes.roots import built_trees
+from sadik.sim.runtime.files import SimFiles
 from sadik.storage.engine import VALUE_BYTES_MAX, Entry
+from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.memory_engine import MemoryEngine
+from tests.storage.log_story import open_log
 
 BITS = 3
 ALL = array("I", range(1 << BITS))
@@ -40,8 +46,9 @@ class Disk(MemoryEngine):
 class Store:
     """An engine with buckets "two" (n=2) and "three" (n=3), and the trees of it."""
 
-    def __init__(self, page_keys: int = 3) -> None:
-        self.engine = Disk()
+    def __init__(self, page_keys: int = 3, is_log: bool = False) -> None:
+        self.engine = open_log(SimFiles(), segment_bytes=4096) if is_log else Disk()
+        self.cold_reads = cold_reads_of(self.engine)
         self.page_keys = page_keys
         self.start()
         for name, n in ((b"two", 2), (b"three", 3)):
@@ -53,6 +60,7 @@ class Store:
         self.trees = Trees(BITS, page_keys=self.page_keys)
         self.buckets.retire = partial(self.trees.retire, self.engine)
         self.buckets.on_resize = self.trees.rebuild
+        self.scans = FullScans(self, Mock(is_first_scan=False))
 
     def write(self, bucket: bytes, key: int, stamp: int, *, seen_only: bool = False) -> None:
         """Store one value instead of what was there; with ``seen_only`` only the memory of it."""
@@ -68,15 +76,19 @@ class Store:
     def remove(self, bucket: bytes, key: int) -> None:
         address = digest.digest(digest.address_name(bucket, b"%d" % key))
         before = versions.fingerprint(address, self.engine.get(address) or b"")
+        subtract = self.trees.prepare_removal(
+            self.buckets.get(bucket).properties.n, address, array("Q", [before])
+        )
         self.engine.remove(address)
-        self._tell(bucket, address, before, 0)
+        subtract()
 
     def _tell(self, bucket: bytes, address: bytes, before: int, after: int) -> None:
         n = self.buckets.get(bucket).properties.n
         self.trees.update(n, 1, address, array("Q", [before]), array("Q", [after]))
 
     def step(self) -> bool:
-        return self.trees.build_step(self.engine, self.buckets)
+        with patch("sadik.node.full_scans._PAGE_KEYS", self.page_keys):
+            return self.trees.subtract_step(self.engine, self.cold_reads) or self.scans.step_trees()
 
     def build(self) -> None:
         while self.step():
@@ -87,9 +99,7 @@ class Store:
 
     def rebuilt_roots(self) -> tuple[bytes, bytes]:
         """What trees would say that are built from what is stored now."""
-        trees = Trees(BITS)
-        while trees.build_step(self.engine, self.buckets):
-            pass
+        trees = built_trees(self.engine, self.buckets, BITS)
         return trees.roots(2, ALL), trees.roots(3, ALL)
 
 
@@ -104,13 +114,16 @@ events = st.one_of(
 )
 
 
-@given(st.integers(1, 5), st.lists(events, max_size=60))
+@given(st.integers(1, 5), st.booleans(), st.lists(events, max_size=60))
 def test_incremental_root_equals_a_rebuilt_one(
-    page_keys: int, story: Sequence[tuple[str, bytes, int]]
+    page_keys: int, is_log: bool, story: Sequence[tuple[str, bytes, int]]
 ) -> None:
     """Trees say what is stored, however writes, flushes, build steps and starts anew interleave."""
-    store = Store(page_keys)
-    for stamp, (kind, bucket, key) in enumerate(story, start=1):
+    store = Store(page_keys, is_log)
+    for key in range(30):
+        store.write(b"three" if key % 2 else b"two", key, 1)
+    store.step()
+    for stamp, (kind, bucket, key) in enumerate(story, start=2):
         if kind == "write":
             store.write(bucket, key, stamp, seen_only=stamp % 5 == 0)
         elif kind == "remove":
@@ -143,12 +156,12 @@ def test_flush_changes_the_trees_of_its_own_keys_in_steps_that_others_do_not_len
     for key in range(10):
         store.write(b"two", key, 600 + key)
     store.buckets.truncate(b"two", 700)
-    assert store.trees.is_built(0)
+    assert store.trees.are_built
     assert store.roots() == blank
     for key in range(95):
         store.write(b"two", key, 800 + key)
     store.buckets.truncate(b"two", 900)
-    assert not store.trees.is_built(0)
+    assert not store.trees.are_built
     steps = 0
     while store.step():
         steps += 1
@@ -167,10 +180,10 @@ def test_only_built_partitions_have_a_root() -> None:
     while store.step():
         roots = store.trees.roots(3, ALL)
         built = [bool(any(roots[16 * i : 16 * i + 16])) for i in ALL]
-        assert built == [store.trees.is_built(i) for i in ALL]
-        assert sum(built) >= seen
-        seen = sum(built)
-    assert seen == store.trees.statistics().built == 1 << BITS
+        assert (any(built), store.trees.are_built, store.trees.statistics().built) == (False, False, 0)
+        assert seen <= store.trees.part_built() < 1
+        seen = store.trees.part_built()
+    assert store.trees.statistics().built == 1 << BITS
 
 
 def test_step_looks_at_one_page() -> None:
@@ -181,7 +194,7 @@ def test_step_looks_at_one_page() -> None:
     steps = 0
     while store.step():
         steps += 1
-    assert steps == 12
+    assert steps == 10
 
 
 def test_keys_of_another_n_have_trees_of_their_own() -> None:

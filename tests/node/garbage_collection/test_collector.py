@@ -25,6 +25,7 @@ from tests.node.store import (
     collect_garbage,
     collection_collector,
     put,
+    scans_of,
     store_of,
 )
 
@@ -147,7 +148,7 @@ def test_what_was_there_at_the_start_expires_as_well() -> None:
         put(store, b"%d" % number, b"x", NOON + 1000 * (1 + number % 2))
     store.deadlines = deadlines.Deadlines()
     collector = Collector(store, wall, HORIZON_MS)
-    while collector.walk_first():
+    while scans_of(collector).step_first():
         pass
     wall.now_ms = NOON + 1000 + GRACE_MS
     while collector.expire():
@@ -347,7 +348,7 @@ def test_a_round_counts_the_keys_with_siblings() -> None:
     store.commit([record])
     collector = Collector(store, wall, HORIZON_MS)
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0)
-    collector.step()
+    scans_of(collector).step()
     assert (collector.sibling_keys, collector.siblings_max) == (0, 0), (
         "a round that is not whole says nothing"
     )

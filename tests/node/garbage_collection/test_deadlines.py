@@ -20,7 +20,7 @@ from tests.node.garbage_collection.crafted import (
     set_of,
     string,
 )
-from tests.node.store import BUCKET, EVERYTHING
+from tests.node.store import BUCKET, EVERYTHING, scans_of
 
 
 def expire(node, after=0):
@@ -30,7 +30,7 @@ def expire(node, after=0):
 
 def swept(**options):
     node = Replica(**options)
-    node.collector.step()
+    scans_of(node.collector).step()
     assert not node.collector.has_cleared(NOW)
     expire(node)
     assert node.collector.has_cleared(NOW)

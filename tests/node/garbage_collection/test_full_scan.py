@@ -22,11 +22,11 @@ from tests.node.garbage_collection.crafted import (
     total,
     values_of,
 )
-from tests.node.store import BUCKET, EVERYTHING, built_trees
+from tests.node.store import BUCKET, EVERYTHING, built_trees, scans_of
 
 
 def scan(node):
-    count_steps(node.collector.step)
+    count_steps(scans_of(node.collector).step)
 
 
 @pytest.mark.parametrize(
@@ -68,10 +68,10 @@ def test_a_scan_counts_keys_with_ttls_or_siblings_and_only_the_first_finds_deadl
     node.plant(string(10), delete(20), key=b"one value")
     node.plant(string(10), string(20), key=b"two values")
     node.plant(string(10), string(20), string(30, HOUR), key=b"three values")
-    assert count_steps(node.collector.walk_first) == 1
+    assert count_steps(scans_of(node.collector).step_first) == 1
     assert (node.collector.expiring, node.collector.sibling_keys) == ({BUCKET: 2}, 2)
     assert (node.collector.siblings_max, len(node.store.deadlines)) == (3, 3)
-    assert not node.collector.walk_first()
+    assert not scans_of(node.collector).step_first()
     scan(node)
     assert len(node.store.deadlines) == 3
 

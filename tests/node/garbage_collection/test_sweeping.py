@@ -32,6 +32,7 @@ from tests.node.store import (
     collection_collector,
     put,
     record_of,
+    scans_of,
     store_of,
 )
 
@@ -52,7 +53,7 @@ class Replica:
 
     def settle(self) -> None:
         self.wall.now_ms += 2 * GRACE_MS
-        steps = (self.collector.expire() or self.collector.walk_first() for _ in range(100))
+        steps = (self.collector.expire() or scans_of(self.collector).step_first() for _ in range(100))
         assert not all(steps), "the collector never rests"
 
     def prove(self) -> None:

@@ -14,7 +14,7 @@ def test_a_tree_that_has_missed_a_write_has_another_root_than_its_data() -> None
         node = cluster.nodes["n1"]
         one = client(cluster)
         trees = node.node.trees
-        await cluster.wait_until(lambda: all(map(trees.is_built, range(16))), "trees are built", 60)
+        await cluster.wait_until(lambda: trees.are_built, "trees are built", 60)
         assert merkle_roots(node.node) == ()
         await ask(cluster, one, one.take(Step(0, 0, "mset", tuple(range(20)))))
         roots = merkle_roots(node.node)

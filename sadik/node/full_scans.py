@@ -1,0 +1,58 @@
+"""The node's repeated pass over all its records, which garbage collection and the Merkle trees share.
+
+After a start, one pass restores the expiry times and builds the trees, so the data is read once.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from sadik.node.data.store import Store
+from sadik.node.garbage_collection.collector import Collector
+from sadik.storage.full_scan import DigestScan, FullScan
+from sadik.storage.log_engine import LogEngine
+
+_PAGE_KEYS: Final = 256
+_PAGE_BYTES: Final = 16 * 1024 * 1024
+
+
+class FullScans:
+    """Runs one full scan after another, a page at a time."""
+
+    def __init__(self, store: Store, collector: Collector) -> None:
+        self._store, self._collector = store, collector
+        self._scan: FullScan | None = None
+
+    def step(self) -> bool:
+        """Read the next page; False at the end of a scan. After a ``StorageError`` its garbage stays."""
+        store, collector = self._store, self._collector
+        trees = None if store.trees is None or store.trees.is_complete else store.trees
+        # A write subtracts a flushed record from the trees, so the scan must not skip one that is readable.
+        if trees is not None and trees.subtract_step(store.engine, store.cold_reads):
+            return True
+        # The first scan always ends, because expiry waits for it. A later one makes way for the trees.
+        makes_way = trees is not None and trees.scan is None and not collector.is_first_scan
+        if self._scan is None or makes_way or not collector.is_scanning:
+            engine = store.engine
+            self._scan = engine.full_scan() if isinstance(engine, LogEngine) else DigestScan(engine)
+            collector.begin_scan()
+            if trees is not None:
+                trees.begin_scan(self._scan)
+        page = store.cold_reads.in_step(partial(self._scan.next_page, _PAGE_KEYS, _PAGE_BYTES))
+        if trees is not None and trees.scan is self._scan:
+            trees.add_page(page, store.buckets)
+        if page is None:
+            collector.end_scan()
+        elif page:
+            collector.prune_page(page)
+        return page is not None
+
+    def step_first(self) -> bool:
+        """Do a ``step`` of the first scan, which restores the expiry times after a restart."""
+        return self._collector.is_first_scan and self.step()
+
+    def step_trees(self) -> bool:
+        """Do a ``step`` if the Merkle trees need it; False once they are built."""
+        trees = self._store.trees
+        return trees is not None and not trees.is_complete and (self.step() or not trees.is_complete)

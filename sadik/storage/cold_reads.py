@@ -1,0 +1,278 @@
+"""Keeps the event loop from waiting for the disk when a record is not in the page cache.
+
+A read through a memory map blocks in a page fault if its page is cold. So each segment has a bitmap of the
+blocks that the page cache is known to have, and the index tests it before each read. Only a clear bit costs a
+system call. The bitmaps expire, because the system does not report evictions.
+
+A caller that can repeat its read sets ``ColdReads.defers``. A read that meets cold records then raises
+``ColdRead``, a thread fetches the records, and the caller tries again. Other callers block.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from sadik.env.awaiting import result_of
+from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache
+from sadik.env.worker import Done, Work
+from sadik.kernels.buffers import Buffer
+
+_logger = logging.getLogger("sadik.storage")
+
+_Result = TypeVar("_Result")
+_Message = TypeVar("_Message")
+
+WAITS_MAX: Final = 16
+"""A request blocks after this many fetches, so it ends even if the page cache keeps none of them."""
+_THREADS: Final = 16
+_QUEUED_MAX: Final = 1024
+_FETCH_BYTES_MAX: Final = 64 << 20
+_READ_AHEAD_BYTES: Final = 2 << 20
+_EXPIRY_NS: Final = 1_000_000_000
+_EXPIRING_BYTES: Final = 1 << 30
+"""While all reads are warm, only the bitmaps of this much data expire per second. That bounds their cost."""
+
+
+class _Span(NamedTuple):
+    segment: Residency
+    offset: int
+    view: memoryview
+
+
+class ColdRead(Exception):
+    """Nothing was read, because some data is not in the page cache. ``digests`` has the cold records."""
+
+    def __init__(self) -> None:
+        self.digests: list[bytes] = []
+        self.spans: list[_Span] = []
+        self.size = 0
+
+
+class Residency:
+    """The blocks of one segment that the page cache is known to have.
+
+    Attributes:
+        cached: A bit for each block, which the index reads and sets.
+    """
+
+    def __init__(self, reads: ColdReads, view: Buffer) -> None:
+        self._reads, self._view = reads, memoryview(view)
+        self.cached = bytearray(8 * (len(self._view) // (WINDOW_BLOCKS * BLOCK_BYTES) + 1))
+        self._windows = memoryview(self.cached).cast("Q")
+
+    def admit(self, offset: int, length: int, digest: bytes = b"") -> bool:
+        """Return True if a range may be read now. Otherwise it is added to ``ColdReads.missing``."""
+        windows, reads = self._windows, self._reads
+        # The index rounds lengths up, so the last 128th may belong to other records.
+        for window, wanted in _bits_of(offset, length - length // 128):
+            if wanted & ~windows[window]:
+                start = window * WINDOW_BLOCKS * BLOCK_BYTES
+                windows[window] |= reads.page_cache.cached_blocks(self._view[start:])
+                if wanted & ~windows[window]:
+                    return reads.admit_cold(_Span(self, offset, self._view[offset : offset + length]), digest)
+        return True
+
+    def read_ahead(self, offset: int, end: int) -> bool:
+        """Like ``admit``, for a sequential reader that has reached ``offset``."""
+        stop = min(end, (offset // _READ_AHEAD_BYTES + 2) * _READ_AHEAD_BYTES)
+        return offset >= stop or self.admit(offset, stop - offset)
+
+    def note_cached(self, offset: int, length: int) -> None:
+        for window, bits in _bits_of(offset, length):
+            self._windows[window] |= bits
+
+    def expire(self) -> int:
+        """Clear the bitmap, and return the number of bytes that it covers."""
+        self.cached[:] = bytes(len(self.cached))
+        return len(self._view)
+
+    def close(self) -> None:
+        """Release the map of a deleted segment."""
+        self._view = memoryview(b"")
+
+
+def _bits_of(offset: int, length: int) -> Iterator[tuple[int, int]]:
+    """The windows that a range touches, each with the bits of its blocks."""
+    first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
+    for window in range(first // WINDOW_BLOCKS, last // WINDOW_BLOCKS + 1):
+        start = window * WINDOW_BLOCKS
+        yield window, (2 << min(last - start, WINDOW_BLOCKS - 1)) - (1 << max(first - start, 0))
+
+
+class ColdReads:
+    """Defers the cold reads of one engine, and fetches their pages on other threads.
+
+    No read is deferred before ``start``, or in an engine without memory maps.
+
+    Args:
+        segments: Gives the residency of each segment.
+        check: ``Keydir.check_cached``.
+    Attributes:
+        defers: Reads raise ``ColdRead`` instead of waiting for the disk.
+        missing: The cold data that the engine's current call has met.
+        is_active: A read has met cold records in the last second or two.
+        fetched: The number of records that were fetched since the start.
+    """
+
+    def __init__(
+        self,
+        page_cache: PageCache | None = None,
+        segments: Callable[[], Collection[Residency]] = tuple,
+        check: Callable[[Buffer], None] = lambda digests: None,
+    ) -> None:
+        self.page_cache = page_cache or PageCache()
+        self.defers = self.is_active = False
+        self.missing: ColdRead | None = None
+        self.fetched = 0
+        self._segments, self._check = segments, check
+        self._compute: Callable[[Work, Done], None] | None = None
+        self._queue: list[tuple[ColdRead, Callable[[], object]]] = []
+        self._running = 0
+        self._is_in_step = False
+        self._expiring: list[Residency] = []
+        self._expired_ns = self._faults = self._fetched_before = 0
+
+    def start(self, compute: Callable[[Work, Done], None]) -> None:
+        self._compute = compute
+
+    def stop(self) -> None:
+        """End deferring. The callbacks of unfinished fetches are never called."""
+        self._compute, self._expiring = None, []
+
+    # For the engine.
+
+    def admit_cold(self, span: _Span, digest: bytes) -> bool:
+        """Note a cold range, or request it for a reader that will block, so that a batch waits only once."""
+        if not (self.defers and self._compute):
+            self.page_cache.load([span.view], False)
+            return True
+        missing = self.missing = self.missing or ColdRead()
+        if digest:
+            missing.digests.append(digest)
+            self.is_active = True
+        if missing.size < _FETCH_BYTES_MAX:
+            missing.spans.append(span)
+            missing.size += max(len(span.view), BLOCK_BYTES)
+        return False
+
+    def raise_missing(self) -> None:
+        """Raise ``ColdRead`` if the current call has met cold data."""
+        if self.missing is not None:
+            try:
+                raise self.missing
+            finally:
+                self.missing = None
+
+    # For readers.
+
+    def require(self, digests: Buffer) -> None:
+        """Raise ``ColdRead`` if a read of some packed digests would."""
+        self._check(digests)
+        self.raise_missing()
+
+    def find_cold(self, digests: Buffer) -> ColdRead | None:
+        """Find the cold records among some packed digests."""
+        try:
+            self.attempt(partial(self.require, digests))
+        except ColdRead as cold:
+            return cold.with_traceback(None)
+        return None
+
+    def attempt(self, read: Callable[[], _Result], defers: bool = True) -> _Result:
+        """Call a function with ``defers`` set. It must be safe to repeat after ``ColdRead``."""
+        before, self.defers = self.defers, defers
+        try:
+            return read()
+        finally:
+            self.defers = before
+
+    async def read(self, read: Callable[[], _Result]) -> _Result:
+        """Repeat ``attempt`` until it succeeds. No other task runs between its success and the return."""
+        for _ in range(WAITS_MAX):
+            try:
+                return self.attempt(read)
+            except ColdRead as cold:
+                await self.wait(cold)
+        return read()
+
+    def run_step(self, step: Callable[[], bool]) -> bool:
+        """Run the step of a background job. Only its reads through ``in_step`` raise ``ColdRead``."""
+        self._is_in_step = True
+        try:
+            return step()
+        finally:
+            self._is_in_step = False
+
+    def in_step(self, read: Callable[[], _Result]) -> _Result:
+        """``attempt`` inside ``run_step``, and a blocking read elsewhere."""
+        return self.attempt(read, self._is_in_step)
+
+    # Fetching.
+
+    @property
+    def is_saturated(self) -> bool:
+        """True if so many fetches wait for the disk that optional ones should be dropped."""
+        return len(self._queue) >= _QUEUED_MAX
+
+    async def wait(self, cold: ColdRead) -> None:
+        def start(done: Callable[[None], None]) -> None:
+            self.fetch(cold, partial(done, None))
+
+        await result_of(start)
+
+    def fetch(self, cold: ColdRead, done: Callable[[], object] = bool) -> None:
+        """Bring the data of a ``ColdRead`` into the page cache, and then call ``done``."""
+        self.fetched += len(cold.digests)
+        self._queue.append((cold.with_traceback(None), done))
+        self._fetch_queued()
+
+    def defer_messages(
+        self, cold: ColdRead, messages: Sequence[_Message], serve: Callable[[list[_Message]], None]
+    ) -> None:
+        """Serve read-only messages of other nodes again, so that only those with cold records wait.
+
+        A saturated disk drops such a message. Its sender has a deadline, and other replicas.
+        """
+        if len(messages) > 1:
+            for message in messages:
+                serve([message])
+        elif not self.is_saturated:
+            self.fetch(cold, partial(serve, [*messages]))
+
+    def _fetch_queued(self) -> None:
+        if self._queue and self._running < _THREADS and self._compute is not None:
+            fetches, self._queue = self._queue, []
+            self._running += 1
+            views = [span.view for cold, _ in fetches for span in cold.spans]
+            self._compute(partial(self.page_cache.load, views, True), partial(self._on_fetched, fetches))
+
+    def _on_fetched(self, fetches: list[tuple[ColdRead, Callable[[], object]]], _: OSError | None) -> None:
+        self._running -= 1
+        self._fetch_queued()
+        for cold, done in fetches if self._compute else ():
+            # An unreadable page counts as cached, too. The next read then reports the error.
+            for segment, offset, view in cold.spans:
+                segment.note_cached(offset, len(view))
+            try:
+                done()
+            except Exception:
+                # The other readers of this fetch must still go on.
+                _logger.exception("a read failed after its fetch")
+
+    def on_tick(self, now_ns: int, major_faults: int) -> None:
+        """Expire bitmaps: some each second, and all after a cold read or a major page fault."""
+        has_faulted, self._faults = major_faults != self._faults, major_faults
+        if not has_faulted and now_ns - self._expired_ns < _EXPIRY_NS:
+            return
+        expires_all = has_faulted or self.is_active
+        if expires_all or not self._expiring:
+            self._expiring = list(self._segments())
+        size = 0
+        while self._expiring and (expires_all or size < _EXPIRING_BYTES):
+            size += self._expiring.pop().expire()
+        if now_ns - self._expired_ns >= _EXPIRY_NS:
+            self.is_active = self.fetched != self._fetched_before
+            self._expired_ns, self._fetched_before = now_ns, self.fetched
