@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -48,6 +46,8 @@ if TYPE_CHECKING:
 
 FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, ErrorReply] | None]]
 """Runs commands on a bucket in order, and returns the index and the reply of the first failure."""
+_Text = Callable[[bytes], Any]
+"""Prepares a name or a value for the JSON encoder."""
 
 PAGE_KEYS: Final = 1000
 PAGE_BYTES: Final = 4 << 20
@@ -64,6 +64,7 @@ _FIRST_ELEMENTS: Final = 100
 _MISSING_FIELD: Final = -2
 """The reply of HPEXPIRETIME for a field that was deleted after its scan."""
 _DECODER: Final = msgspec.json.Decoder(ExportLine)
+_encode: Final = msgspec.json.Encoder().encode
 _SCANS: Final = {typed.SET: b"SSCAN", typed.HASH: b"HSCAN", typed.SORTED: b"ZSCAN"}
 
 
@@ -167,7 +168,7 @@ class Lines:
                         return b"".join(lines + found), self._cursor_of(record), own + reached
                 else:
                     values = record.siblings()
-                    found = [_line(record, partial(_values, values))] if values else []
+                    found = [_line(record, _values, values)] if values else []
                 lines += found
                 size += sum(map(len, found))
             # Let other requests run.
@@ -226,16 +227,13 @@ class Lines:
         kind, expires_at_ms = record.kind, record.expires_at_ms
         if kind >= typed.LIST:
             async for part in self._list_parts(record, after):
-                yield _line(record, partial(_collection, kind, part, [], expires_at_ms)), part[-2]
+                yield _line(record, _collection, kind, part, [], expires_at_ms), part[-2]
             return
         while True:
             page = page or (await self._scan(record.bucket, [record], after or b"0", ELEMENTS))[record.key]
             after = b"" if page.cursor == b"0" else page.cursor
             if page.items and set(page.expiries) != {_MISSING_FIELD}:
-                yield (
-                    _line(record, partial(_collection, kind, page.items, page.expiries, expires_at_ms)),
-                    after,
-                )
+                yield _line(record, _collection, kind, page.items, page.expiries, expires_at_ms), after
             if not after:
                 return
             page = None
@@ -399,34 +397,54 @@ def _existing_records(call: Call) -> list[Record]:
     return [record for record in call.records if not record.kind or record.exists]
 
 
-def _line(record: Record, fields: Callable[[Callable[[bytes], str]], dict[str, Any]]) -> bytes:
-    """Encode the line of a record, as text or else as base64. ``fields`` gets the function for that."""
-    for encoding, text in (("text", bytes.decode), ("base64", _to_base64)):
-        with suppress(UnicodeDecodeError):
-            names = {"encoding": encoding, "bucket": text(record.bucket), "key": text(record.key)}
-            return msgspec.json.encode(msgspec.convert(names | fields(text), ExportLine)) + b"\n"
-    raise AssertionError("all bytes can be base64")
+def _line(record: Record, members: Callable[..., dict[str, Any]], *arguments: Any) -> bytes:
+    """Encode the line of a record, in base64 if any of its names and values is not UTF-8.
+
+    ``members`` is called with a ``_Text`` and the ``arguments``, and returns the fields that hold the data.
+    """
+    try:
+        fields = members(bytes.decode, *arguments)
+        line = ExportLine(bucket=record.bucket.decode(), key=record.key.decode(), **fields)
+    except UnicodeDecodeError:
+        fields = members(_as_base64, *arguments)
+        line = ExportLine(
+            encoding="base64", bucket=_as_base64(record.bucket), key=_as_base64(record.key), **fields
+        )
+    return _encode(line) + b"\n"
 
 
-def _values(values: Sequence[versions.Value], text: Callable[[bytes], str]) -> dict[str, Any]:
-    siblings = []
-    for value in values:
+def _as_base64(raw: bytes) -> Any:
+    """Leave bytes as they are, because the JSON encoder writes them in base64."""
+    return raw
+
+
+def _values(text: _Text, values: Sequence[versions.Value]) -> dict[str, Any]:
+    if len(values) == 1:
+        return _value(text, values[0])
+    return {"siblings": [ExportedValue(**_value(text, value)) for value in values]}
+
+
+def _value(text: _Text, value: versions.Value) -> dict[str, Any]:
+    fields: dict[str, Any] = {"value": text(value.payload)}
+    if value.expires_at_ms >= 0:
+        fields["expires_at_ms"] = value.expires_at_ms
+    if value.metadata:
         metadata = decode_metadata(value.metadata)
-        expires_at_ms = value.expires_at_ms if value.expires_at_ms >= 0 else None
-        kind = None if metadata.content_type == CONTENT_TYPE_DEFAULT else metadata.content_type
-        siblings.append(ExportedValue(text(value.payload), expires_at_ms, kind, metadata.fields))
-    return msgspec.structs.asdict(siblings[0]) if len(siblings) == 1 else {"siblings": siblings}
+        fields["metadata"] = metadata.fields
+        if metadata.content_type != CONTENT_TYPE_DEFAULT:
+            fields["content_type"] = metadata.content_type
+    return fields
 
 
 def _collection(
-    kind: int, items: Sequence[Any], expiries: Sequence[int], expires_at_ms: int, text: Callable[[bytes], str]
+    text: _Text, kind: int, items: Sequence[Any], expiries: Sequence[int], expires_at_ms: int
 ) -> dict[str, Any]:
     fields: dict[str, Any] = {"expires_at_ms": expires_at_ms if expires_at_ms >= 0 else None}
     if kind == typed.SET:
         return {"set": [text(name) for name in items]} | fields
     pairs = zip(items[::2], items[1::2], strict=True)
     if kind == typed.LIST:
-        return {"list": {position.hex(): text(value) for position, value in pairs}} | fields
+        return {"elements": {position.hex(): text(value) for position, value in pairs}} | fields
     if kind == typed.STREAM:
         return {"stream": {name.hex(): [*map(text, texts_of(value))] for name, value in pairs}} | fields
     if kind == typed.HASH:
@@ -436,7 +454,3 @@ def _collection(
             "hash": {text(name): text(one) for name, one in pairs if times.get(name) != _MISSING_FIELD}
         } | fields
     return {"sorted_set": {text(name): score_of(score) for name, score in pairs}} | fields
-
-
-def _to_base64(raw: bytes) -> str:
-    return base64.b64encode(raw).decode()
