@@ -9,6 +9,7 @@ the page.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -272,7 +273,7 @@ class BucketLister:
         if len(ordered) > count:
             # Keys of one position stay together.
             following = min(following, position_of(ordered[count - 1]) + 1)
-        chosen = {key: found[key] for key in ordered if position_of(key) < following}
+        chosen = {key: found[key] for key in ordered[: bisect_left(ordered, following, key=position_of)]}
         return _Round(chosen, following, following == end, gaps)
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> NodeList:
@@ -280,7 +281,7 @@ class BucketLister:
         if reply.last and not request.after < reply.last <= request.stop:
             raise ProtocolError(f"node {node} lists keys up to {reply.last.hex()}, which was not asked for")
         bucket = self._buckets.get(request.bucket)
-        found = {HashedKey.of(bucket, key).digest: key for key in reply.keys}
+        found = {digest_in_bucket(bucket, key): key for key in reply.keys}
         if reply.last and reply.last < (end := min(request.stop, _end_of(position_of(reply.last)))):
             # Earlier versions have finer positions, and may stop within one of this version's.
             remainder = msgspec.structs.replace(request, after=reply.last, stop=end, count=COUNT_MAX)
