@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from http import HTTPStatus
+from queue import SimpleQueue
 from typing import Any, Final
 
 from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.api.http.paths import escape
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
+from sadik.env.worker import run_aside
 
 _HEADERS: Final = {"Content-Type": "application/x-ndjson"}
 _START: Final = "0:"
@@ -18,7 +20,28 @@ _TIMEOUT_S: Final = 120
 
 
 def pages_of(remote: Remote, bucket: bytes) -> Iterator[bytes]:
-    """The lines of a bucket. A large collection spans several pages. Raises RemoteError."""
+    """The lines of a bucket. A large collection spans several pages. Raises RemoteError.
+
+    Another thread fetches one page ahead, so the node works while the caller does. The caller must not use
+    ``remote`` before the last page.
+    """
+    pages, fetched = _requested_pages(remote, bucket), SimpleQueue[bytes | Exception]()
+
+    def fetch() -> None:
+        try:
+            fetched.put(next(pages, b""))
+        except Exception as error:  # noqa: BLE001
+            fetched.put(error)
+
+    run_aside(fetch)
+    while page := fetched.get():
+        if isinstance(page, Exception):
+            raise page
+        run_aside(fetch)
+        yield page
+
+
+def _requested_pages(remote: Remote, bucket: bytes) -> Iterator[bytes]:
     cursor, order = _START, ""
     while cursor:
         try:

@@ -7,9 +7,12 @@ import io
 import sys
 import time
 from collections.abc import Callable
+from queue import SimpleQueue
 
 import pytest
 
+from sadik.cli.line_requests import pages_of
+from sadik.cli.remote import HttpReply
 from tests.cli.conftest import Ran
 from tests.cli.scripted_node import Answer, Asked, ScriptedNode
 
@@ -38,6 +41,22 @@ def test_export_goes_through_all_pages(scripted: ScriptedNode, sadik: Callable[.
         "cursor=7",
         "cursor=0%3A",
     ]
+
+
+def test_an_export_fetches_exactly_one_page_ahead():
+    asked = SimpleQueue()
+
+    class Node:
+        def ask(self, *request, query, **options):
+            asked.put(query["cursor"])
+            return HttpReply(200, {"x-sadik-cursor": query["cursor"] + "1"}, query["cursor"].encode())
+
+    pages = pages_of(Node(), b"b")
+    assert next(pages) == b"0:"
+    assert [asked.get(timeout=30), asked.get(timeout=30)] == ["0:", "0:1"]
+    assert asked.empty()
+    assert next(pages) == b"0:1"
+    assert asked.get(timeout=30) == "0:11"
 
 
 def test_an_export_without_lines_says_why(scripted: ScriptedNode, sadik: Callable[..., Ran]) -> None:
