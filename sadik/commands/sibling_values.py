@@ -6,7 +6,7 @@ SADIK.WRITE, and a read is a function that stays on this node, so it can return 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 from sadik.commands import native
@@ -42,6 +42,13 @@ class ReadOutcome(NamedTuple):
     siblings: list[versions.Value]
     context: bytes
     version: bytes = b""
+
+
+class Entries(NamedTuple):
+    """About 2 MiB of a list or stream at most. ``words`` alternates positions and values."""
+
+    is_last: bool
+    words: list[bytes]
 
 
 class _ReadResult(Special):
@@ -80,16 +87,20 @@ class SiblingValues:
     def __init__(self, server: Services) -> None:
         self._server = server
 
-    async def entries_after(self, record: Record, position: bytes) -> tuple[bool, list[bytes]]:
-        """Whether a list or stream ends with its next positions and values, and these."""
-        job = Job(ENTRIES, [b"SADIK.ENTRIES", record.key, b"%d" % record.kind, position], [record.key])
-        job.written = job.keys
-        job.need = ENTRIES.need
-        reply = await self._run(record.bucket, job)
-        if isinstance(reply, Failure):
-            native.write_reply_or_raise(reply)
-        assert isinstance(reply, list)
-        return bool(reply[0]), reply[1:]
+    async def entries_after(self, records: Sequence[Record], position: bytes) -> list[Entries]:
+        """The next entries of some lists or streams of one bucket, read in one batch."""
+        jobs = []
+        for record in records:
+            job = Job(ENTRIES, [b"SADIK.ENTRIES", record.key, b"%d" % record.kind, position], [record.key])
+            job.written, job.need = job.keys, ENTRIES.need
+            jobs.append(job)
+        found = []
+        for reply in await self._run_all(records[0].bucket, jobs):
+            if isinstance(reply, Failure):
+                native.write_reply_or_raise(reply)
+            assert isinstance(reply, list)
+            found.append(Entries(bool(reply[0]), reply[1:]))
+        return found
 
     async def look(
         self,
@@ -175,4 +186,7 @@ class SiblingValues:
         )
 
     async def _run(self, bucket: bytes, job: Job) -> Reply:
-        return (await self._server.executor.run_jobs(Session.of_http(bucket), [job], is_admitted=False))[0]
+        return (await self._run_all(bucket, [job]))[0]
+
+    def _run_all(self, bucket: bytes, jobs: list[Job]) -> Awaitable[list[Reply]]:
+        return self._server.executor.run_jobs(Session.of_http(bucket), jobs, is_admitted=False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -29,6 +29,7 @@ from sadik.api.http.typed_routes import CommandRunner, run_or_raise
 from sadik.client.answers import failure_of
 from sadik.client.replies import ErrorReply
 from sadik.commands.replies import texts_of
+from sadik.commands.sibling_values import Entries, SiblingValues
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.errors import InvalidRequest, LimitReached, SadikError
 from sadik.kernels import typed
@@ -39,7 +40,6 @@ from sadik.node.quorums.options import RequestOptions
 
 if TYPE_CHECKING:
     from sadik.commands.call import Call
-    from sadik.commands.sibling_values import SiblingValues
     from sadik.env.clock import Clock
     from sadik.kernels import versions
     from sadik.node.data.records import Record
@@ -61,6 +61,9 @@ _PART_BYTES: Final = 64 << 10
 _STRINGS_BYTES: Final = 1 << 20
 """The largest body that is decoded in one step."""
 _FIRST_ELEMENTS: Final = 100
+_ENTRIES_KEYS: Final = 16
+"""The most lists and streams that are read at once."""
+_ENTRIES_BYTES: Final = 1 << 20
 _MISSING_FIELD: Final = -2
 """The reply of HPEXPIRETIME for a field that was deleted after its scan."""
 _DECODER: Final = msgspec.json.Decoder(ExportLine)
@@ -152,7 +155,12 @@ class Lines:
                 count //= 2
                 continue
             keys = keys[count:]
-            scanned = await self._first_scans(bucket, records)
+            first_pages: dict[bytes, _ScannedPage | Entries] = {}
+            # After an error each collection is read alone, and gives its own error.
+            with suppress(SadikError):
+                first_pages |= await self._first_scans(bucket, records)
+                # A page that resumes a large collection is likely to end before the next key.
+                first_pages |= {} if within else await self._first_entries(records)
             for record in records:
                 if size >= PAGE_BYTES and previous and self._cursor_of(record) > self._cursor_of(previous):
                     return b"".join(lines), self._cursor_of(record), b""
@@ -162,7 +170,7 @@ class Lines:
                 if record.kind:
                     own = record.digest + bytes((record.kind,))
                     after = within and (within[len(own) :] if within.startswith(own) else b"")
-                    page = None if after else scanned.get(record.key)
+                    page = None if after else first_pages.get(record.key)
                     found, reached = await self._collection_lines(record, page, after)
                     if reached:
                         return b"".join(lines + found), self._cursor_of(record), own + reached
@@ -182,11 +190,21 @@ class Lines:
     async def _first_scans(self, bucket: bytes, records: Sequence[Record]) -> dict[bytes, _ScannedPage]:
         """The first elements of several collections at once. Most collections have no more."""
         wanted = [record for record in records if record.kind in _SCANS]
-        try:
-            return await self._scan(bucket, wanted, b"0", _FIRST_ELEMENTS) if wanted else {}
-        except SadikError:
-            # Each collection is then read alone, and gives its own error.
-            return {}
+        return await self._scan(bucket, wanted, b"0", _FIRST_ELEMENTS) if wanted else {}
+
+    async def _first_entries(self, records: Sequence[Record]) -> dict[bytes, Entries]:
+        """The first entries of several lists and streams, until they have ``_ENTRIES_BYTES``.
+
+        Sizes are not known in advance and each reply may have 2 MiB, so batches begin small and double.
+        """
+        wanted = [record for record in records if record.kind >= typed.LIST]
+        found: dict[bytes, Entries] = {}
+        size = 0
+        while size < _ENTRIES_BYTES and (batch := wanted[len(found) :][: min(len(found) + 1, _ENTRIES_KEYS)]):
+            for record, entries in zip(batch, await self._values.entries_after(batch, b""), strict=True):
+                found[record.key] = entries
+                size += sum(map(len, entries.words))
+        return found
 
     async def _scan(
         self, bucket: bytes, records: Sequence[Record], cursor: bytes, count: int
@@ -204,7 +222,7 @@ class Lines:
         return pages
 
     async def _collection_lines(
-        self, record: Record, page: _ScannedPage | None, after: bytes | None
+        self, record: Record, page: _ScannedPage | Entries | None, after: bytes | None
     ) -> tuple[list[bytes], bytes]:
         """The lines of a collection after an element, and the element at which they stop, or ``b""``."""
         lines, size = [], 0
@@ -221,14 +239,16 @@ class Lines:
         return lines, b""
 
     async def _elements(
-        self, record: Record, page: _ScannedPage | None, after: bytes
+        self, record: Record, page: _ScannedPage | Entries | None, after: bytes
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
         """Each line of a collection, with the place after it. The first page may have been read."""
         kind, expires_at_ms = record.kind, record.expires_at_ms
         if kind >= typed.LIST:
-            async for part in self._list_parts(record, after):
+            assert not isinstance(page, _ScannedPage)
+            async for part in self._list_parts(record, page, after):
                 yield _line(record, _collection, kind, part, [], expires_at_ms), part[-2]
             return
+        assert not isinstance(page, Entries)
         while True:
             page = page or (await self._scan(record.bucket, [record], after or b"0", ELEMENTS))[record.key]
             after = b"" if page.cursor == b"0" else page.cursor
@@ -238,16 +258,18 @@ class Lines:
                 return
             page = None
 
-    async def _list_parts(self, record: Record, after: bytes) -> AsyncIterator[list[bytes]]:
+    async def _list_parts(
+        self, record: Record, entries: Entries | None, after: bytes
+    ) -> AsyncIterator[list[bytes]]:
         """The positions and values of a list or stream, in parts. Positions stay valid while clients pop."""
         while True:
-            is_last, words = await self._values.entries_after(record, after)
+            is_last, words = entries or (await self._values.entries_after([record], after))[0]
             for first in range(0, len(words), 2 * ELEMENTS):
                 yield words[first : first + 2 * ELEMENTS]
                 await asyncio.sleep(0)
             if is_last:
                 return
-            after = words[-2]
+            entries, after = None, words[-2]
 
     # Import.
 

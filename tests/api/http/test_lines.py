@@ -16,6 +16,7 @@ from sadik.api.http.line_format import ELEMENTS
 from sadik.api.http.lines import PAGE_BYTES, PAGE_KEYS, Lines
 from sadik.api.http.problems import ProblemError
 from sadik.client.replies import ErrorReply
+from sadik.commands.sibling_values import SiblingValues
 from tests.api.resp_node import running
 from tests.clocks import HandClock
 
@@ -178,6 +179,62 @@ def test_large_buckets_and_collections_have_several_pages_and_lines() -> None:
         assert lines.count(b'"key":"set"') >= 3
         await full.lines.write(b"b", lines)
         assert await full.run(b"b", [[b"DBSIZE"], [b"SCARD", b"set"]]) == [3 * PAGE_KEYS + 1, 3 * ELEMENTS]
+
+    run(test)
+
+
+def test_one_binary_name_or_value_makes_the_whole_line_base64():
+    async def test(full):
+        at_ms = full.clock.wall_ms() + 60_000
+        commands = {
+            b"v": [[b"SET", b"k", b"\xff", b"PXAT", b"%d" % at_ms]],
+            b"h": [
+                [b"HSET", b"k", b"\xff", b"a"],
+                [b"HPEXPIREAT", b"k", b"%d" % at_ms, b"FIELDS", b"1", b"\xff"],
+            ],
+            b"z": [[b"ZADD", b"\xff", b"inf", b"a"]],
+        }
+        for bucket, some in commands.items():
+            await full.run(bucket, some)
+        assert [await full.exported(bucket) for bucket in commands] == [
+            b'{"encoding":"base64","bucket":%b}\n' % members
+            for members in (
+                b'"dg==","key":"aw==","value":"/w==","expires_at_ms":%d' % at_ms,
+                b'"aA==","key":"aw==","hash":{"/w==":"YQ=="},"fields_expire_at_ms":{"/w==":%d}' % at_ms,
+                b'"eg==","key":"/w==","sorted_set":{"YQ==":"inf"}',
+            )
+        ]
+
+    run(test)
+
+
+def test_short_lists_are_read_in_batches_and_long_ones_are_not_read_ahead(monkeypatch):
+    batches, entries_after = [], SiblingValues.entries_after
+
+    def counted(self, records, position):
+        batches.append(len(records))
+        return entries_after(self, records, position)
+
+    monkeypatch.setattr(SiblingValues, "entries_after", counted)
+
+    async def test(full):
+        short = {str(number): [f"a{number}", "b"] for number in range(100)}
+        long = {str(number): [letter * 500_000 for letter in "abcdefghij"] for number in range(4)}
+        # A long list takes two requests, and one part may be read in vain for each page.
+        for bucket, lists, requests_max, keys_max in ((b"short", short, 10, 100), (b"long", long, 12, 12)):
+            for key, items in lists.items():
+                await full.run(bucket, [[b"RPUSH", key.encode(), item.encode()] for item in items])
+            batches.clear()
+            found, cursor, within = await full.lines.part(bucket, 0, b"")
+            while cursor or within:
+                page, cursor, within = await full.lines.part(bucket, cursor, within)
+                found += page
+            exported = {}
+            for line in map(json.loads, found.splitlines()):
+                exported.setdefault(line["key"], []).extend(line["list"].values())
+            assert exported == lists
+            assert len(batches) <= requests_max
+            assert sum(batches) <= keys_max
 
     run(test)
 

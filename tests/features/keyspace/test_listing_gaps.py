@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 
@@ -65,6 +66,20 @@ def test_an_export_has_the_keys_that_its_node_has_missed():
             assert (lines.count(b"\n"), cursor) == (len(KEYS), 0)
 
     run(story())
+
+
+def test_an_export_has_the_lists_and_streams_that_only_other_nodes_hold():
+    async def story():
+        async with serving(5, "plain") as nodes:
+            await nodes.caller("n1").pipeline([["RPUSH", key, key] for key in KEYS[::2]])
+            await nodes.caller("n1").pipeline([["XADD", key, "1-1", "f", key] for key in KEYS[1::2]])
+            return await lines_at(nodes, "n2").part(BUCKET, 0, b"")
+
+    page, *following = run(story())
+    lines = {line["key"]: line for line in map(json.loads, page.splitlines())}
+    assert (sorted(lines), following) == (KEYS, [0, b""])
+    assert all([*lines[key]["list"].values()] == [key] for key in KEYS[::2])
+    assert all(["f", key] in lines[key]["stream"].values() for key in KEYS[1::2])
 
 
 def test_an_export_fails_if_all_live_replicas_have_lost_data():
