@@ -39,7 +39,54 @@ _NODE: Final = "{{ $labels.instance }}"
 _CODE: Final = "{{ $labels.code }}"
 _FAILURES: Final = 'sadik_client_errors_total{cause="cluster"}'
 
+_CLUSTER: Final = "(job, cluster, namespace)"
+"""The target labels that tell clusters apart. Missing labels count as empty."""
+_JOB: Final = (
+    "job {{ $labels.job }}{{ with $labels.cluster }}, cluster {{ . }}{{ end }}"
+    "{{ with $labels.namespace }}, namespace {{ . }}{{ end }}"
+)
+_SEEN: Final = "last_over_time(sadik_ready[1d])"
+_TARGETS: Final = f'(up{{job=~"sadik.*"}} or up and on (job, instance) {_SEEN})'
+"""The ``up`` series of all nodes. The job name also finds those that Prometheus has never scraped."""
+_TARGET_COUNT: Final = f"count by {_CLUSTER} {_TARGETS}"
+
 ALERTS: Final = (
+    Alert(
+        "SadikClusterDown",
+        "critical",
+        f"max by {_CLUSTER} {_TARGETS} == 0",
+        "3m",
+        f"Prometheus cannot scrape any node of {_JOB}",
+        "Start the nodes. If they are running, the Targets page of Prometheus shows the error, such as a "
+        "rejected token or certificate",
+    ),
+    Alert(
+        "SadikClusterAbsent",
+        "critical",
+        f"(group by {_CLUSTER} ({_SEEN}) unless on {_CLUSTER} {_TARGETS}) or on () absent{_TARGETS}",
+        "3m",
+        f"Prometheus has no Sadik targets{{{{ if $labels.job }}}} in {_JOB}{{{{ end }}}}",
+        "Check service discovery and the scrape configuration. If you retired the cluster, silence this "
+        "alert for a day",
+    ),
+    Alert(
+        "SadikNodeDown",
+        "warning",
+        f"{_TARGETS} == 0 and on {_CLUSTER} {_TARGETS} == 1",
+        "10m",
+        f"Prometheus cannot scrape {_NODE}",
+        "Restart or replace the node. If it is running, the Targets page of Prometheus shows the error",
+    ),
+    Alert(
+        "SadikNodeAbsent",
+        "warning",
+        # Members alone would fire for a job that covers one site, and history alone after a decommission.
+        f"{_TARGET_COUNT} < max by {_CLUSTER} (sadik_members) and {_TARGET_COUNT}"
+        f" < max_over_time(count by {_CLUSTER} (group without (process) (sadik_ready))[1d:5m])",
+        "10m",
+        f"A member of the cluster has disappeared from the targets of {_JOB}",
+        "Compare sadik members with the Targets page of Prometheus, and check service discovery",
+    ),
     Alert(
         "SadikCannotServe",
         "critical",

@@ -15,7 +15,6 @@ ALLOWED = (
     # CI leaves these tools out, because each serves one or two tests.
     "feast is not installed",
     "musl-gcc is not installed",
-    "promtool is not installed",
     "could not import 'kubernetes_validate'*",
     # A container may lack systemd and the right to mount.
     "systemctl is not installed",

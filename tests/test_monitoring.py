@@ -17,7 +17,7 @@ from tests.system.pinned_metrics import pinned_metrics
 DOCS: Final = Path(__file__).resolve().parent.parent / "docs"
 STANDARD_METRICS: Final = ("process_resident_memory_bytes", "process_cpu_seconds_total")
 """Metrics that prometheus_client adds to those of Sadik."""
-SCRAPE_LABELS: Final = {"job", "instance", "le"}
+SCRAPE_LABELS: Final = {"job", "instance", "cluster", "namespace", "le"}
 
 EXPRESSIONS: Final = [
     *(one.expression for one in monitoring.ALERTS),
@@ -28,6 +28,7 @@ FAILED: Final = 'sadik_client_errors_total{cause="cluster", code="UNAVAILABLE"}'
 REFUSED: Final = 'sadik_client_errors_total{cause="request", code="CROSSSLOT"}'
 # Samples a minute apart, in the notation of promtool: start, step, how many more.
 HEALTHY: Final = {
+    "up": "1x180",
     "sadik_ready": "1x180",
     FAILED: "0+1x100 100x80",
     REFUSED: "0x170 0+1x10",
@@ -89,6 +90,58 @@ FAULTS: Final = {
     "SadikSiblingsGrow": {"sadik_sibling_keys": "10+100x180"},
 }
 
+# The samples of a target's ``up``, and of its own metrics with {0} for their value.
+RUNS: Final = ("1x30", "{0}x30")
+STOPS: Final = ("1x9 0x20", "{0}x9 stale")
+VANISHES: Final = ("1x9 stale", "{0}x9 stale")
+APPEARS: Final = ("_x10 1x20", "_x10 {0}x20")
+NEVER_ANSWERS: Final = ("0x30", "_x30")
+
+
+def labelled(name: str, labels: str, values: str) -> dict[str, str]:
+    """An input series of promtool, with the labels of its target."""
+    series = name.replace("{", f"{{{labels}, ") if "{" in name else f"{name}{{{labels}}}"
+    return {"series": series, "values": values}
+
+
+def targets(labels: str, *fates: tuple[str, str], members: int = 3) -> list[dict[str, str]]:
+    """The series of nodes with two processes each."""
+    series = []
+    for number, (up, own) in enumerate(fates, 1):
+        target = f'{labels}, instance="db{number}"'
+        series.append(labelled("up", target, up))
+        for process in (f'{target}, process="1"', f'{target}, process="2"'):
+            series.append(labelled("sadik_ready", process, own.format(1)))
+            series.append(labelled("sadik_members", process, own.format(members)))
+    return series
+
+
+JOB: Final = re.findall(r"job_name: (\S+)", (DOCS / "metrics.md").read_text())[0]
+SADIK, EU, PODS = f'job="{JOB}"', f'job="{JOB}", cluster="eu"', 'job="pods", namespace="shop"'
+NEIGHBOURS: Final = [
+    *targets(f'job="{JOB}", cluster="us"', RUNS, RUNS, RUNS),
+    labelled("up", f'{PODS}, instance="web"', "1x30"),
+    labelled("up", f'{PODS}, instance="mail"', "0x30"),
+]
+"""A healthy cluster, and targets of other programs."""
+OUTAGES: Final = {
+    "healthy": (NEIGHBOURS + targets(PODS, RUNS, RUNS, RUNS), []),
+    "all nodes stop": (targets(SADIK, STOPS, STOPS, STOPS), [("SadikClusterDown", SADIK)]),
+    "the token was never right": (targets(SADIK, *[NEVER_ANSWERS] * 3), [("SadikClusterDown", SADIK)]),
+    "all targets vanish": (targets(SADIK, *[VANISHES] * 3), [("SadikClusterAbsent", SADIK)]),
+    "there never were targets": (NEIGHBOURS[-2:], [("SadikClusterAbsent", "")]),
+    "one of two clusters stops": (NEIGHBOURS + targets(EU, STOPS, STOPS), [("SadikClusterDown", EU)]),
+    "one of two clusters vanishes": (NEIGHBOURS + targets(EU, VANISHES), [("SadikClusterAbsent", EU)]),
+    "pods of a shared job stop": (NEIGHBOURS + targets(PODS, STOPS, STOPS), [("SadikClusterDown", PODS)]),
+    "pods of a shared job vanish": (NEIGHBOURS + targets(PODS, VANISHES), [("SadikClusterAbsent", PODS)]),
+    "one node stops": (targets(SADIK, RUNS, RUNS, STOPS), [("SadikNodeDown", f'{SADIK}, instance="db3"')]),
+    "one target vanishes": (targets(SADIK, RUNS, RUNS, VANISHES), [("SadikNodeAbsent", SADIK)]),
+    "a pod gets a new address": (targets(SADIK, RUNS, RUNS, VANISHES, APPEARS), []),
+    "a node is decommissioned": (targets(SADIK, RUNS, RUNS, VANISHES, members=2), []),
+    "a job covers one site": (targets(SADIK, RUNS, RUNS, members=6), []),
+}
+"""Input series, and the alerts that they must fire, each with its labels."""
+
 
 @pytest.mark.parametrize("expression", EXPRESSIONS)
 def test_metrics_and_labels_exist(expression: str) -> None:
@@ -132,6 +185,14 @@ def promtool(*arguments: str) -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+def run_rule_tests(tests: list[dict[str, Any]], directory: Path, every: str = "1m") -> None:
+    rules = str(DOCS / "deploy" / "alerts.yml")
+    (directory / "tests.yml").write_text(
+        json.dumps({"rule_files": [rules], "evaluation_interval": every, "tests": tests})
+    )
+    promtool("test", "rules", str(directory / "tests.yml"))
+
+
 @needs("promtool")
 def test_prometheus_takes_all_expressions(tmp_path: Path) -> None:
     promtool("check", "rules", str(DOCS / "deploy" / "alerts.yml"))
@@ -144,13 +205,11 @@ def test_prometheus_takes_all_expressions(tmp_path: Path) -> None:
 @needs("promtool")
 def test_each_alert_fires_for_its_fault_alone(tmp_path: Path) -> None:
     """The rules see three hours of samples. No alert fires for a healthy node."""
-    assert FAULTS.keys() == {one.name for one in monitoring.ALERTS}
+    absences = {alert for _, alerts in OUTAGES.values() for alert, _ in alerts}
+    assert FAULTS.keys() | absences == {one.name for one in monitoring.ALERTS}
     tests: list[dict[str, Any]] = []
     for fault, samples in {"": {}, **FAULTS}.items():
-        series = [
-            {"series": name if "{" in name else f"{name}{{}}", "values": values}
-            for name, values in {**HEALTHY, **samples}.items()
-        ]
+        series = [labelled(name, 'job="sadik"', values) for name, values in {**HEALTHY, **samples}.items()]
         tests.append(
             {
                 "name": fault or "all is well",
@@ -165,8 +224,48 @@ def test_each_alert_fires_for_its_fault_alone(tmp_path: Path) -> None:
                 ],
             }
         )
-    rules = str(DOCS / "deploy" / "alerts.yml")
-    (tmp_path / "tests.yml").write_text(
-        json.dumps({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests})
-    )
-    promtool("test", "rules", str(tmp_path / "tests.yml"))
+    run_rule_tests(tests, tmp_path, every="30m")
+
+
+@needs("promtool")
+def test_absent_nodes_and_clusters_are_reported(tmp_path: Path) -> None:
+    tests = [
+        {
+            "name": name,
+            "interval": "1m",
+            "input_series": series,
+            "promql_expr_test": [
+                {
+                    "expr": "group without (alertstate, severity) (ALERTS{alertstate='firing'})",
+                    "eval_time": "30m",
+                    "exp_samples": [
+                        {"labels": f'{{alertname="{alert}", {labels}}}', "value": 1}
+                        for alert, labels in alerts
+                    ],
+                }
+            ],
+        }
+        for name, (series, alerts) in OUTAGES.items()
+    ]
+    run_rule_tests(tests, tmp_path, every="5m")
+
+
+@needs("promtool")
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_rolling_restart_fires_nothing_critical(nodes: int, tmp_path: Path) -> None:
+    """Each node is down for two minutes. It then rejects clients for a minute, and its counters reset."""
+    series = []
+    for number in range(nodes):
+        target, before = f'{SADIK}, instance="db{number}"', f"x{5 + 4 * number}"
+        samples = {
+            "up": f"1{before} 0 0 1x30",
+            "sadik_ready": f"1{before} stale _ 0 1x29",
+            "sadik_storage_writable": f"1{before} stale _ 1x30",
+            "sadik_exact_partitions_without_majority": f"0{before} stale _ 64 0x29",
+            "sadik_exact_salvaged_partitions_total": f"0{before} stale _ 0x30",
+            'sadik_client_errors_total{cause="cluster", code="LOADING"}': f"9{before} stale _ 0 5x29",
+        }
+        series += [labelled(name, target, values) for name, values in samples.items()]
+    fired = 'count_over_time(ALERTS{alertstate="firing", severity="critical"}[30m])'
+    check = {"expr": fired, "eval_time": "30m", "exp_samples": []}
+    run_rule_tests([{"interval": "1m", "input_series": series, "promql_expr_test": [check]}], tmp_path)

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[1]
 TESTS = """
 import pytest
 
-@pytest.mark.skipif(True, reason="promtool is not installed")
+@pytest.mark.skipif(True, reason="feast is not installed")
 def test_allowed(): ...
 
 @pytest.mark.skipif(True, reason="no Chromium is installed")
@@ -43,4 +43,4 @@ def test_only_listed_skips_pass(tmp_path: Path) -> None:
         "test_file.py",
         *(f"test_some.py::test_{name}" for name in ("marked", "running", "import")),
     }
-    assert re.search(r"^SKIPPED .*promtool is not installed", ran.stdout, re.MULTILINE)
+    assert re.search(r"^SKIPPED .*feast is not installed", ran.stdout, re.MULTILINE)

@@ -2,6 +2,34 @@
 groups:
   - name: sadik
     rules:
+      - alert: SadikClusterDown
+        expr: "max by (job, cluster, namespace) (up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d])) == 0"
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape any node of job {{ $labels.job }}{{ with $labels.cluster }}, cluster {{ . }}{{ end }}{{ with $labels.namespace }}, namespace {{ . }}{{ end }}"
+          description: "Start the nodes. If they are running, the Targets page of Prometheus shows the error, such as a rejected token or certificate"
+      - alert: SadikClusterAbsent
+        expr: "(group by (job, cluster, namespace) (last_over_time(sadik_ready[1d])) unless on (job, cluster, namespace) (up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d]))) or on () absent(up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d]))"
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no Sadik targets{{ if $labels.job }} in job {{ $labels.job }}{{ with $labels.cluster }}, cluster {{ . }}{{ end }}{{ with $labels.namespace }}, namespace {{ . }}{{ end }}{{ end }}"
+          description: "Check service discovery and the scrape configuration. If you retired the cluster, silence this alert for a day"
+      - alert: SadikNodeDown
+        expr: "(up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d])) == 0 and on (job, cluster, namespace) (up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d])) == 1"
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          description: "Restart or replace the node. If it is running, the Targets page of Prometheus shows the error"
+      - alert: SadikNodeAbsent
+        expr: "count by (job, cluster, namespace) (up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d])) < max by (job, cluster, namespace) (sadik_members) and count by (job, cluster, namespace) (up{job=~\"sadik.*\"} or up and on (job, instance) last_over_time(sadik_ready[1d])) < max_over_time(count by (job, cluster, namespace) (group without (process) (sadik_ready))[1d:5m])"
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of the cluster has disappeared from the targets of job {{ $labels.job }}{{ with $labels.cluster }}, cluster {{ . }}{{ end }}{{ with $labels.namespace }}, namespace {{ . }}{{ end }}"
+          description: "Compare sadik members with the Targets page of Prometheus, and check service discovery"
       - alert: SadikCannotServe
         expr: "sadik_ready == 0"
         for: 2m
