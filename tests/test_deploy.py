@@ -124,8 +124,8 @@ def test_manifests_fit_together(tmp_path: Path) -> None:
     probes = ("startupProbe", "livenessProbe", "readinessProbe")
     paths = [container[probe]["httpGet"]["path"] for probe in probes]
     assert paths == [Route.HEALTH.template, Route.HEALTH.template, Route.READY.template]
-    waits_s = int(container["lifecycle"]["preStop"]["exec"]["command"][1])
-    assert waits_s < pod["spec"]["terminationGracePeriodSeconds"]
+    (waits_ms,) = re.findall(r"--timeout-ms (\d+)", container["lifecycle"]["preStop"]["exec"]["command"][-1])
+    assert int(waits_ms) / 1000 < pod["spec"]["terminationGracePeriodSeconds"]
     given = {one["name"]: one.get("value", "sadik-0") for one in container["env"]}
     assert given["SADIK_PROCESSES"] == container["resources"]["requests"]["cpu"]
     for name, text in given.items():

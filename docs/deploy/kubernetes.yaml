@@ -79,6 +79,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: SADIK_ADVERTISE
               value: $(SADIK_NODE_ID).sadik-nodes:7381
+            # `sadik` connects to 127.0.0.1 inside the pod. With TLS it verifies this name, as the other nodes do.
+            - name: SADIK_TLS_NAME
+              value: $(SADIK_NODE_ID).sadik-nodes
             - name: SADIK_SEED_NODE
               value: sadik-0.sadik-nodes:7381,sadik-1.sadik-nodes:7381,sadik-2.sadik-nodes:7381
             - name: SADIK_RESP_CLUSTER
@@ -114,12 +117,11 @@ spec:
             preStop:
               exec:
                 # Wait up to ten minutes until the other nodes keep all quorums without this one.
+                # The wait ends early if it cannot help, or if all running pods are terminating.
                 command:
-                  - timeout
-                  - "600"
                   - sh
                   - -c
-                  - until sadik can-stop "$SADIK_NODE_ID"; do sleep 2; done
+                  - sadik can-stop "$SADIK_NODE_ID" --wait --timeout-ms 600000 --terminating
           resources:
             requests: {cpu: "1", memory: 1Gi}
             # The node rejects writes that add data at 70% of this limit.

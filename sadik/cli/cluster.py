@@ -11,13 +11,13 @@ import asyncio
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
-from urllib.parse import urlencode
 
 import click
 from rich.console import RenderableType
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from sadik.cli import moves, tables, top
+from sadik.cli.can_stop import can_stop
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.backoff import Backoff
@@ -90,19 +90,6 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
     found = document["troubles"]
     session.show({"troubles": found}, *tables.troubles(found, len(document["nodes"])))
     return 1 if found else 0
-
-
-@click.command(cls=RemoteCommand, short_help="Check whether a node can be stopped safely.")
-@click.argument("node", metavar="NODE")
-@click.pass_obj
-def can_stop(session: CliSession, node: str) -> None:
-    """Check whether every bucket keeps its quorums if NODE stops now.
-
-    A replica does not count towards a quorum while it is down, catching up on missed writes, or being
-    rebalanced. If stopping NODE is unsafe, the command prints the reason and exits with 1.
-    """
-    document = session.remote.get(f"/v1/can-stop?{urlencode({'node': node})}")
-    session.show(document, f"{node} can be stopped")
 
 
 @click.command(cls=RemoteCommand)

@@ -8,6 +8,7 @@ code:
 1    refused or failed: surely nothing was changed; also a key that has no value
 2    a wrong option or argument: nothing was asked
 3    unknown: the write may have happened
+4    only from ``can-stop``: the stop is unsafe, and waiting does not help
 ==== ==============================================================================
 """
 

@@ -20,7 +20,9 @@ _PATH: Final = Setting("path", "")
 _TRUE: Final = ("true", "yes", "on", "1")
 _FALSE: Final = ("false", "no", "off", "0")
 
-_NOT_OPTIONS: Final = frozenset({"SADIK_BUILD", "SADIK_DEBUG", "SADIK_KERNELS", "SADIK_NODE", "SADIK_USER"})
+_NOT_OPTIONS: Final = frozenset(
+    {"SADIK_BUILD", "SADIK_DEBUG", "SADIK_KERNELS", "SADIK_NODE", "SADIK_TLS_NAME", "SADIK_USER"}
+)
 """The ``SADIK_*`` variables that are no options of a node."""
 
 _NEVER_SUGGESTED: Final = "insecure"

@@ -65,6 +65,18 @@ class HttpReply(NamedTuple):
     body: bytes
 
 
+class _TlsConnection(http.client.HTTPConnection):
+    """An HTTPS connection that verifies a given name, which may differ from the dialled host."""
+
+    def __init__(self, address: Address, context: ssl.SSLContext, name: str) -> None:
+        super().__init__(*address, timeout=CONNECT_TIMEOUT_S)
+        self._context, self._name = context, name
+
+    def connect(self) -> None:
+        super().connect()
+        self.sock = self._context.wrap_socket(self.sock, server_hostname=self._name)
+
+
 class Remote:
     """Sends requests to one node, and to other nodes of its cluster if that one is down.
 
@@ -72,6 +84,7 @@ class Remote:
         address: The node's HTTP address.
         secret: The password or the nodes' secret, or None.
         tls: The TLS context; None for unencrypted connections.
+        tls_names: For some addresses, the name to verify in the certificate instead of their host.
         user: The user of the password; empty for the nodes' secret.
         timeout_s: The default timeout of each answer.
         others: The HTTP addresses of further nodes.
@@ -90,6 +103,7 @@ class Remote:
         secret: bytes | None = None,
         *,
         tls: ssl.SSLContext | None = None,
+        tls_names: Mapping[Address, str] | None = None,
         user: str = "",
         timeout_s: float = TIMEOUT_S,
         answer_bytes_max: int = ANSWER_BYTES_MAX,
@@ -100,7 +114,7 @@ class Remote:
         self._timeout_s = timeout_s
         self._answer_bytes_max = answer_bytes_max
         self._secret = secret
-        self._tls = tls
+        self._tls, self._tls_names = tls, tls_names or {}
         self._user = user
         self._headers = {"Accept": "application/json", "Connection": "close"}
         if secret is not None:
@@ -219,7 +233,7 @@ class Remote:
         host, port = self.address
         if self._tls is None:
             return http.client.HTTPConnection(host, port, timeout=CONNECT_TIMEOUT_S)
-        return http.client.HTTPSConnection(host, port, timeout=CONNECT_TIMEOUT_S, context=self._tls)
+        return _TlsConnection(self.address, self._tls, self._tls_names.get(self.address, host))
 
     def _may_speak_http(self) -> bool:
         """Whether a server that closed a connection may be a node: its Redis port closes on a POST, too."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -27,7 +28,7 @@ EXIT_CODES: Final = (
     "Exit codes: 0 success, 1 rejected or failed, 2 usage error, 3 unknown (a change may have been applied)."
 )
 _TLS: Final = ("tls_ca", "tls_cert", "tls_key")
-_SHARED_OPTIONS: Final = ("address", "user", "secret_file", *_TLS, "as_json", "wide")
+_SHARED_OPTIONS: Final = ("address", "user", "secret_file", *_TLS, "tls_name", "as_json", "wide")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,10 @@ class CliSession:
             raise click.UsageError(f"--node {error}") from None
         if not addresses or any(address.port == 0 for address in addresses):
             raise click.UsageError("--node needs a port that is not 0")
+        if given["tls_name"] and not re.fullmatch(
+            r"[\w:-]{1,63}(\.[\w-]{1,63})*", given["tls_name"], re.ASCII
+        ):
+            raise click.UsageError(f"--tls-name must be a host name, not {given['tls_name']!r}")
         try:
             secret = read_secret(given["secret_file"]) if given["secret_file"] else None
         except InvalidRequest as error:
@@ -67,7 +72,10 @@ class CliSession:
             raise click.UsageError(str(error)) from None
         if given["user"] and secret is None:
             raise click.UsageError("--user needs --secret-file with the user's password")
-        remote = Remote(addresses[0], secret, user=given["user"] or "", tls=tls, others=addresses[1:])
+        tls_names = dict.fromkeys(addresses, given["tls_name"]) if given["tls_name"] else None
+        remote = Remote(
+            addresses[0], secret, user=given["user"] or "", tls=tls, tls_names=tls_names, others=addresses[1:]
+        )
         return cls(remote, bool(given["as_json"]), bool(given["wide"]))
 
     @property
@@ -179,6 +187,13 @@ def options(*, first: bool) -> list[click.Parameter]:
             metavar="FILE",
             envvar="SADIK_TLS_KEY" if first else None,
             help="Private key for --tls-cert.  [SADIK_TLS_KEY]",
+        ),
+        _SharedOption(
+            ["--tls-name"],
+            metavar="HOST",
+            envvar="SADIK_TLS_NAME" if first else None,
+            help="With TLS, the name that the certificate of --node must have, if it is not the host in "
+            "--node.  [SADIK_TLS_NAME]",
         ),
         click.Option(["--json", "as_json"], is_flag=True, default=False, help="Print the result as JSON."),
         click.Option(

@@ -55,6 +55,7 @@ class FakeAdministration:
             "open_files": 30,
             "open_files_max": 11_088,
             "is_open": False,
+            "is_terminating": False,
             "limits_hit": [],
             "bottlenecks": {},
             "tombstones": 0,

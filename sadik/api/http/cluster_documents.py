@@ -277,11 +277,11 @@ class Report(TypedDict):
         clock_ahead_ms: Lead of the clock that stamps the node's writes over its wall clock.
         cpu: Share of one core. The node may use several.
         build: A digest of the node's sources, which tells builds of one version apart. Empty before 0.4.0.
-        open_files: Number of open files and connections.
-        open_files_max: Limit of this number; 0 for none.
+        open_files_max: Limit of `open_files`, which includes connections; 0 for none.
         limits_hit: The labels of `sadik_limit_hits_total` that have risen in the last ten minutes.
         bottlenecks: What has slowed the node down in the last minute, each kind with a detail or none.
         is_open: Whether other machines reach the node, and it wants no secret.
+        is_terminating: Whether `/v1/can-stop?terminating=1` has just announced the node's stop.
         certificate_ends_ms: Null without TLS.
         resp_cluster: The address that clients of Redis Cluster are told; empty without such a port.
         resp_cluster_is_local: Whether only clients on the node's machine reach that address.
@@ -307,6 +307,7 @@ class Report(TypedDict):
     limits_hit: list[str]
     bottlenecks: dict[str, str]
     is_open: bool
+    is_terminating: bool
     certificate_ends_ms: int | None
     resp_cluster: str
     resp_cluster_is_local: bool

@@ -407,6 +407,7 @@ class Problem(TypedDict, total=False):
         code: A word for programs, which stays the same in later versions.
         outcome: Refused: nothing was changed. Unknown: a write may have been applied.
         retry_after_ms: Time until the next request is allowed (429).
+        permanent: From `/v1/can-stop`: whether waiting cannot improve the outcome.
         holds: Type of a key that is of another type than the request needs, as TYPE names it.
         path: Path at which this key can be read.
         line: Number of the line of an import that failed, from 1.
@@ -422,6 +423,7 @@ class Problem(TypedDict, total=False):
     received: int
     replicas: list[FailedReplica]
     retry_after_ms: int
+    permanent: bool
     holds: str
     path: str
     line: int

@@ -42,14 +42,22 @@ def paths() -> Json:
     can_stop: Json = {
         "summary": "Whether a node may be stopped now",
         "description": "200: no bucket loses a quorum of any partition. 503: one would, and `detail` says "
-        "which, and why; try again later.",
+        "which, and why; try again later, unless `permanent` is true.",
         "parameters": [
             {
                 "name": "node",
                 "in": "query",
                 "schema": _TEXT,
                 "description": "Which one; without it the node that answers.",
-            }
+            },
+            {
+                "name": "terminating",
+                "in": "query",
+                "schema": {"type": "integer", "enum": [1]},
+                "description": "Announces for 15 seconds that the node that answers will be stopped anyway. "
+                "Once all running nodes have announced that, a refusal is permanent. Needs the permission to "
+                "administer the cluster.",
+            },
         ],
         "responses": responses("It may be stopped.", "CanStop", *_READ_ERRORS),
     }

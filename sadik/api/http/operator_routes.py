@@ -20,6 +20,7 @@ from sadik.api.http.problems import ProblemError
 from sadik.config import VNODES_MAX
 from sadik.errors import InvalidRequest
 from sadik.features.access.rights import Right, User
+from sadik.features.operations.stop_check import UnsafeStop
 
 if TYPE_CHECKING:
     from sadik.api.overview.overview import OverviewService
@@ -178,16 +179,28 @@ async def can_stop(
     """Answer whether the node in the query may stop now. The default is this node.
 
     Raises:
-        ProblemError: 404 without an administration.
+        ProblemError: 503 if the node must not stop now, 403 if the user may not announce a stop, and 404
+            without an administration.
         InvalidRequest: The query is invalid, or names no member.
-        Unavailable: The node must not stop now.
     """
     if administration is None or overview is None:
         raise _no_cluster()
     names = [text for name, text in query if name == "node"]
-    if len(names) != len(query) or len(names) > 1:
-        raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME, and nothing else")
-    return administration.can_stop("".join(names), await overview.shared(), user.may(Right.READ_ALL))
+    is_terminating = ("terminating", "1") in query
+    if len(names) + is_terminating != len(query) or len(names) > 1:
+        raise InvalidRequest(f"{Route.CAN_STOP.template} takes node=NAME and terminating=1, and nothing else")
+    node, document = "".join(names), await overview.shared()
+    if is_terminating:
+        if not user.may(Right.OPERATE):
+            raise ProblemError(403, "NOPERM", user.refusal(Right.OPERATE, b""))
+        if node not in ("", document["node"]):
+            raise InvalidRequest(f"this is {document['node']}: ask {node} itself when it is terminating")
+        overview.note_terminating()
+    try:
+        return administration.can_stop(node, document, user.may(Right.READ_ALL))
+    except UnsafeStop as error:
+        members = {"outcome": "refused", "permanent": error.is_permanent}
+        raise ProblemError(503, error.code, str(error), members=members) from None
 
 
 def _no_cluster() -> ProblemError:

@@ -41,6 +41,8 @@ from sadik.metrics.instruments import HistogramChild
 SHARED_NS: Final = 1_000_000_000
 TIMEOUT_MS: Final = 1000
 """On a fast link a node that takes longer counts as not answering, so it cannot stall the dashboard."""
+_TERMINATING_NS: Final = 15_000_000_000
+"""An announced stop expires after this time, unless the waiting hook renews it."""
 
 
 class OverviewReply(msgspec.Struct, frozen=True, array_like=True):
@@ -91,6 +93,7 @@ class OverviewService:
         self.history = RecentHistory(node, clock, self._sampler)
         self._sampler.on_look = self.history.look
         self._started_ms = clock.wall_ms()
+        self._terminating_until_ns: int | None = None
         self._own_report: tuple[int, NodeReport] | None = None
         self._cached: tuple[int, dict[str, Any]] = (-SHARED_NS, {})
         self._refresh_task: asyncio.Task[dict[str, Any]] | None = None
@@ -105,6 +108,10 @@ class OverviewService:
     def stop(self) -> None:
         self._sampler.stop()
         self.history.stop()
+
+    def note_terminating(self) -> None:
+        """Report that this node is about to be stopped, so that the stop hooks of other nodes can see it."""
+        self._terminating_until_ns = self._clock.monotonic_ns() + _TERMINATING_NS
 
     async def shared(self) -> dict[str, Any]:
         """The overview, at most a second old. Concurrent callers share it."""
@@ -201,6 +208,7 @@ class OverviewService:
                 events=self._events,
                 cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
+                is_terminating=now_ns < (self._terminating_until_ns or now_ns),
             )
             self._own_report = (now_ns, made)
         return OverviewReply(self._clock.wall_ms(), self._own_report[1])

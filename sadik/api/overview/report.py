@@ -102,6 +102,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         limits_hit: ``LimitHits.recent``.
         bottlenecks: ``LoadMonitor.bottlenecks``.
         refused_links: ``Membership.refusals``.
+        is_terminating: See ``OverviewService.note_terminating``.
         buckets, queues: Its largest ones.
     """
 
@@ -147,6 +148,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     backlog: dict[str, Backlog] = {}
     tombstones: int = 0
     refused_links: dict[NodeId, str] = {}
+    is_terminating: bool = False
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -164,6 +166,7 @@ def report(
     events: Sequence[LogEvent],
     certificate_ends_ms: int | None = None,
     cluster_port: ClusterPort | None = None,
+    is_terminating: bool = False,
 ) -> NodeReport:
     """Make this node's current report."""
     instruments, collector = node.instruments, node.collector
@@ -197,6 +200,7 @@ def report(
         limits_hit=node.limit_hits.recent(),
         bottlenecks=node.load.bottlenecks(),
         refused_links=node.members.refusals(),
+        is_terminating=is_terminating,
         open_files=open_files,
         open_files_max=open_files_max,
         is_open=_is_open(node.config),

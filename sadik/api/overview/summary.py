@@ -49,6 +49,7 @@ def report_document(ahead_ms: int, one: NodeReport) -> dict[str, Any]:
         "limits_hit": one.limits_hit,
         "bottlenecks": one.bottlenecks,
         "is_open": one.is_open,
+        "is_terminating": one.is_terminating,
         "certificate_ends_ms": one.certificate_ends_ms,
         "resp_cluster": one.resp_cluster,
         "resp_cluster_is_local": one.resp_cluster_is_local,

@@ -54,6 +54,7 @@ def _report(parts: Parts, latencies: Sequence[Sequence[int]]) -> Document:
         "open_files_max": fullest["open_files_max"],
         "limits_hit": sorted({limit for limits in all_of("limits_hit") for limit in limits}),
         "bottlenecks": {kind: text for one in all_of("bottlenecks") for kind, text in one.items()},
+        "is_terminating": any(all_of("is_terminating")),
         "requests": {"per_second": per_second, **percentiles(latencies)},
         "quorums": sums(all_of("quorums"), ("missed", "refused")),
         "errors": errors_of({one["code"]: one["count"]} for errors in all_of("errors") for one in errors),

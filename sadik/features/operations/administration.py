@@ -22,7 +22,7 @@ from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whol
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.features.operations.rebalancing import MoveOverview
 from sadik.features.operations.status_documents import StatusDocuments
-from sadik.features.operations.stop_check import absences, losses, non_voters
+from sadik.features.operations.stop_check import UnsafeStop, absences, are_all_terminating, losses, non_voters
 from sadik.features.processes import whole_nodes
 from sadik.features.processes.local_processes import LocalProcesses
 from sadik.ids import NodeId, node_of, process_name
@@ -254,7 +254,7 @@ class Administration:
             names_buckets: False for a user who may not read all buckets.
         Raises:
             InvalidRequest: It is no member.
-            Unavailable: Some bucket would lose a quorum.
+            UnsafeStop: Some bucket would lose a quorum.
         """
         name = NodeId(node or node_of(self._members.me))
         present = self._members.present()
@@ -272,20 +272,28 @@ class Administration:
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
         buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
         buckets = buckets or {b"0": BucketProperties()}
-        found = losses(
-            name, layout, present - down.keys(), behind, buckets.items(), not_voting, topology.broken
+        found = partial(
+            losses, name, layout, present - down.keys(), behind, buckets.items(), not_voting, topology.broken
         )
         lost = [
             f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
-            for bucket, what in islice(found, _LOSSES_SHOWN)
+            for bucket, what in islice(found(), _LOSSES_SHOWN)
         ]
-        if lost:
-            reasons = not_voting | down | behind
-            causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]
-            links = sorted(" and ".join(sorted(ends)) for ends in topology.broken)
-            causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
-            raise Unavailable("; ".join([f"stopping {name} leaves {', '.join(lost)}", *causes]))
-        return {"node": name, "can_stop": True}
+        if not lost:
+            return {"node": name, "can_stop": True}
+        outcome = f"stopping {name} leaves {', '.join(lost)}"
+        if layout.is_settled and not any(found(only_temporary=True)):
+            raise UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
+        reasons = not_voting | down | behind
+        causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]
+        links = sorted(" and ".join(sorted(ends)) for ends in topology.broken)
+        causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
+        if not layout.is_settled:
+            causes.append("rebalancing is in progress")
+        running = [NodeId(one["node"]) for one in members if one["state"] == "alive"]
+        if is_shutdown := are_all_terminating([*running, *topology.indirect], overview):
+            causes.append("all running nodes are terminating")
+        raise UnsafeStop("; ".join([outcome, *causes]), is_permanent=is_shutdown)
 
     def _named(self, bucket: bytes) -> str:
         """Name a bucket for a message, with the number of buckets that have the same properties."""

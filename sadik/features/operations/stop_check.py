@@ -10,16 +10,19 @@ Only a quorum that the stop makes worse counts:
   up to date, because a witness completes the quorum. A site with one replica is served by another site.
 * **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
 * **Links.** Each remaining node must keep these quorums among the nodes that it has a working link to.
+
+A loss is *permanent* if it is no worse than with all nodes up and up to date, as with W=3 on three nodes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
+from sadik.errors import Unavailable
 from sadik.features.processes import whole_nodes
 from sadik.ids import NodeId, node_of
 from sadik.kernels import quorum
@@ -33,6 +36,31 @@ _Counts = npt.NDArray[np.int64]
 _NO_NODE: Final = NodeId("")
 _REPORT_AGE_MAX_MS: Final = 3000
 """The greatest age of a report in the overview."""
+
+
+class UnsafeStop(Unavailable):
+    """Stopping a node would cost a bucket a quorum.
+
+    Attributes:
+        is_permanent: Waiting cannot improve the outcome.
+    """
+
+    def __init__(self, message: str, *, is_permanent: bool = False) -> None:
+        super().__init__(message)
+        self.is_permanent = is_permanent
+
+
+class _Quorum(NamedTuple):
+    """One requirement of a bucket, with the counts by partition before and after the stop.
+
+    Attributes:
+        what: The noun for the counted things, in the singular.
+    """
+
+    before: _Counts
+    after: _Counts
+    needed: int
+    what: str
 
 
 def absences(
@@ -79,6 +107,12 @@ def non_voters(overview: Mapping[str, Any]) -> dict[NodeId, str]:
     }
 
 
+def are_all_terminating(running: Iterable[NodeId], overview: Mapping[str, Any]) -> bool:
+    """True if every running node is about to be stopped, as when all pods are deleted at once."""
+    reports = {one["node"]: one["report"] or {} for one in overview["nodes"]}
+    return all(reports.get(node_of(name), {}).get("is_terminating") for name in running)
+
+
 def losses(
     node: NodeId,
     layout: Layout,
@@ -87,6 +121,8 @@ def losses(
     buckets: Iterable[tuple[bytes, BucketProperties]],
     not_voting: Collection[NodeId] = (),
     broken: Collection[frozenset[NodeId]] = (),
+    *,
+    only_temporary: bool = False,
 ) -> Iterator[tuple[bytes, str]]:
     """Yield each bucket that would lose a quorum if ``node`` stopped, with a text on the remainder.
 
@@ -97,6 +133,7 @@ def losses(
         buckets: Names and properties. A name matters only where the layout changes the bucket's N.
         not_voting: Further nodes that lack writes of exact buckets.
         broken: The two ends of each link that is down or refused.
+        only_temporary: Leave out the permanent losses.
     Cost: for each distinct set of reachable nodes, two views of the layout (1 ms each for 1024 partitions and
         5 nodes) and 0.1 ms for each bucket.
     """
@@ -106,21 +143,26 @@ def losses(
         for name in sorted({*up} - stopping)
     ]
     unharmed = dict(buckets)
+    at_best = dict(
+        _quorums(stopping, layout, layout.everybody, (), unharmed.items() if only_temporary else ())
+    )
     for nodes in dict.fromkeys([frozenset(up), *reachable]):
-        for bucket, reason in _losses_among(stopping, layout, nodes, behind, [*unharmed.items()], not_voting):
-            del unharmed[bucket]
-            yield bucket, reason
+        for bucket, quorums in _quorums(stopping, layout, nodes, behind, [*unharmed.items()], not_voting):
+            best = [one.after for one in at_best[bucket]] if only_temporary else [None] * len(quorums)
+            if reason := next(filter(None, map(_describe_loss, quorums, best)), ""):
+                del unharmed[bucket]
+                yield bucket, reason
 
 
-def _losses_among(
+def _quorums(
     stopping: set[NodeId],
     layout: Layout,
     up: Collection[NodeId],
     behind: Collection[NodeId],
     buckets: Iterable[tuple[bytes, BucketProperties]],
-    not_voting: Collection[NodeId],
-) -> Iterator[tuple[bytes, str]]:
-    """Yield the losses of a node that reaches exactly the nodes ``up``."""
+    not_voting: Collection[NodeId] = (),
+) -> Iterator[tuple[bytes, list[_Quorum]]]:
+    """Yield the requirements of each bucket, for a node that reaches exactly the nodes ``up``."""
     now, then = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
     of_plain, of_exact = (
         [_up_to_date(view, lacking - stopping) for view in (now, then)]
@@ -137,36 +179,31 @@ def _losses_among(
         most = max(by_name.get(need, need) for need in needs)
         copies = whole_now[before.primaries].sum(axis=1), whole_then[after.primaries].sum(axis=1)
         found = [
-            _describe_loss(_answering(before), _answering(after), most, "live replica"),
-            _describe_loss(
+            _Quorum(_answering(before), _answering(after), most, "live replica"),
+            _Quorum(
                 _live(before), _live(after), max(quorum_sizes.pr, quorum_sizes.pw), "live primary replica"
             ),
-            _describe_loss(
+            _Quorum(
                 _sites_with_majority(before),
                 _sites_with_majority(after),
                 sites * (quorum.EACH in needs),
                 "answering site",
             ),
-            _describe_loss(
+            _Quorum(
                 _sites_with_half(before, whole_now),
                 _sites_with_half(after, whole_then),
                 sites * (quorum.LOCAL in needs and sites > 1),
                 "up-to-date site",
             ),
-            _describe_loss(*copies, max(1, min(most, after.n - 1)), "up-to-date replica"),
+            _Quorum(*copies, max(1, min(most, after.n - 1)), "up-to-date replica"),
         ]
         if before.also and after.also:
             quorum_sizes = quorum_sizes_of(properties, None, after.also.n)
             found += [
-                _describe_loss(
-                    _answering(before.also), _answering(after.also), quorum_sizes.w, "live new replica"
-                ),
-                _describe_loss(
-                    _live(before.also), _live(after.also), quorum_sizes.pw, "live new primary replica"
-                ),
+                _Quorum(_answering(before.also), _answering(after.also), quorum_sizes.w, "live new replica"),
+                _Quorum(_live(before.also), _live(after.also), quorum_sizes.pw, "live new primary replica"),
             ]
-        if reason := next(filter(None, found), ""):
-            yield name, reason
+        yield name, found
 
 
 def _up_to_date(view: View, lacking: Collection[NodeId]) -> npt.NDArray[np.bool_]:
@@ -208,13 +245,14 @@ def _live(targets: Targets) -> _Counts:
     return targets.live_primaries.astype(np.int64)
 
 
-def _describe_loss(before: _Counts, after: _Counts, needed: int, what: str) -> str:
+def _describe_loss(requirement: _Quorum, best: _Counts | None) -> str:
     """Describe a lost quorum, as in "1 live replica (it needs 2)"; empty if no partition loses one.
 
     Args:
-        what: The noun for the counted things, in the singular.
+        best: If given, only partitions that end up below these counts lose a quorum.
     """
-    lost = (after < needed) & (after < before)
+    before, after, needed, what = requirement
+    lost = (after < needed) & (after < (before if best is None else np.minimum(before, best)))
     if not lost.any():
         return ""
     left = after[lost].min()

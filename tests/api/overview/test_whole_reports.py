@@ -60,7 +60,7 @@ def test_a_single_node_is_no_warning_and_may_not_stop() -> None:
             current = made["n1"].document
             await one.pass_s(5)
             assert texts(await current()) == []
-            with pytest.raises(Unavailable, match=r"leaves bucket 0 with 0 live replicas \(it needs 1\)$"):
+            with pytest.raises(Unavailable, match=r"0 with 0 live replicas \(it needs 1\), even with all"):
                 asked.can_stop("n1", await current())
             for overview in made.values():
                 overview.stop()

@@ -173,3 +173,23 @@ def test_against_the_rules_written_out(nodes: tuple[LayoutNode, ...], data: st.D
         spoiled += is_mute or is_thin
     found = lost(layout, node, down=down, behind=behind, bucket=bucket)
     assert bool(found) == bool(spoiled)
+
+
+@given(st.data())
+@settings(max_examples=60, deadline=None)
+def test_a_loss_without_a_temporary_part_remains_when_all_nodes_are_back(data: st.DataObject) -> None:
+    """And a healthy cluster has no temporary loss, so a wait ends."""
+    layout = layout_of(nodes_of(data.draw(st.integers(1, 5))))
+    names, size = layout.everybody, st.integers(1, 3)
+    bucket = BucketProperties(n=data.draw(size), w=data.draw(size), pw=data.draw(st.integers(0, 3)))
+    down, behind = (data.draw(st.sets(st.sampled_from(names))) - {names[0]} for _ in range(2))
+
+    def loses(down: Collection[NodeId], behind: Collection[NodeId], *, only_temporary: bool = False) -> bool:
+        up = [name for name in names if name not in down]
+        return any(losses(names[0], layout, up, behind, [(b"b", bucket)], only_temporary=only_temporary))
+
+    assert not loses((), (), only_temporary=True)
+    if loses(down, behind, only_temporary=True):
+        assert loses(down, behind)
+    elif loses(down, behind):
+        assert loses((), ())
