@@ -19,6 +19,11 @@ from sadik.node.coordinator.waking import STALL_NS, TICK_NS
 
 Bottleneck = Literal["overload", "hot_key", "large_command", "rewrite", "cold_disk", "slow_node"]
 
+REWRITE_BYTES: Final = 512 * 1024
+"""The doctor names a longer value that is stored again for a small change.
+
+The fast path leaves such an APPEND to its handler, which reports it.
+"""
 _TARGET_NS: Final = 100_000_000
 _BUSY_LAG_NS: Final = 8_000_000
 """A greater moving average of the lag makes a node busy."""
@@ -136,6 +141,10 @@ class LoadMonitor:
 
     def note(self, kind: Bottleneck, detail: str = "") -> None:
         self._bottlenecks[kind] = self.clock.monotonic_ns(), detail
+
+    def note_rewrite(self, bucket: bytes, key: bytes, size: int) -> None:
+        """A command has stored a value above ``REWRITE_BYTES`` again."""
+        self.note("rewrite", f"all {size >> 10} KiB of {describe_key(bucket, key)}")
 
     def bottlenecks(self) -> dict[str, str]:
         """The kinds of bottlenecks in the last minute, each with its latest detail."""

@@ -52,7 +52,7 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
 from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
-from sadik.node.load import LoadMonitor
+from sadik.node.load import REWRITE_BYTES, LoadMonitor
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
 from sadik.node.purging.horizon import Horizon
@@ -166,7 +166,8 @@ class Node:
             horizon=_HORIZON_ALONE,
             underway_ms=limits.request_timeout_ms + offset_max_ms,
             clock_offset_max_ms=offset_max_ms,
-            value_bytes_max=limits.value_bytes_max,
+            # This limits only the APPENDs of the fast path.
+            value_bytes_max=min(limits.value_bytes_max, REWRITE_BYTES),
         )
         self.background = BackgroundRunner(clock, self.store.cold_reads)
         self.hints = HintStore(

@@ -60,8 +60,9 @@ _BOTTLENECKS: Final = {
         "Process fewer elements per command. SLOWLOG on that node lists such commands",
     ),
     "rewrite": (
-        "rewrote {} to change a part of it",
-        "Each change stores and replicates the whole string. Split it into keys of a few kilobytes",
+        "rewrote {} to change a part of it or its TTL",
+        "Each change stores and replicates the whole value. Split it into keys of a few kilobytes, or set "
+        "the TTL together with the value",
     ),
     "cold_disk": (
         "often waited for disk reads, because its page cache lacked the data",

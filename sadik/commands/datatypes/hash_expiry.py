@@ -28,6 +28,7 @@ from sadik.commands.keyspace.expiry import is_allowed
 from sadik.commands.values import Reply
 from sadik.kernels import typed
 from sadik.node.data.records import Record
+from sadik.node.load import REWRITE_BYTES
 
 _PART_FIELDS: Final = 1024
 """The fields that one part of a command handles, before other clients get a turn."""
@@ -65,6 +66,8 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
     value = field.payload
     field.expire_field(when, call.transaction.store.proven_for(field))
     keep_expiry(field, value, when)
+    if len(value) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, call.record.key, len(value))
     return _CHANGED
 
 

@@ -31,11 +31,9 @@ from sadik.commands.keyspace.expiry import UNITS, change_expiry, getex_expiry, p
 from sadik.commands.session import CommandError
 from sadik.commands.values import OK, Joined, Reply
 from sadik.node.data.records import Record
-from sadik.node.load import describe_key
+from sadik.node.load import REWRITE_BYTES
 from sadik.node.quorums.options import DEFAULT, RequestOptions
 
-_COSTLY_BYTES: Final = 512 * 1024
-"""The doctor names a longer string that is changed in place."""
 _COMPARISONS: Final = (b"IFEQ", b"IFNE")
 _CONDITIONS: Final = frozenset({b"NX", b"XX", *_COMPARISONS})
 _TIMES: Final = frozenset({*UNITS, b"KEEPTTL"})
@@ -160,10 +158,13 @@ def getex(call: Call) -> Reply:
     if not record.exists:
         return old
     if timer == b"PERSIST":
-        if record.expires_at_ms != -1:
-            change_expiry(record, call.now_ms, -1)
+        if record.expires_at_ms == -1:
+            return old
+        change_expiry(record, call.now_ms, -1)
     elif timer:
         change_expiry(record, call.now_ms, parse_expiry(call, timer, time, "getex"))
+    if timer and len(record.stored) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
     return old
 
 
@@ -240,9 +241,8 @@ def setrange(call: Call) -> Reply:
 def rewrite(call: Call, payload: bytes) -> Reply:
     """Replace the payload, keep expiry and metadata, and answer the new length."""
     check_string_bytes(call, len(payload))
-    if len(payload) > _COSTLY_BYTES:
-        place = describe_key(call.session.bucket, call.record.key)
-        call.server.node.load.note("rewrite", f"all {len(payload) >> 10} KiB of {place}")
+    if len(payload) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, call.record.key, len(payload))
     call.record.rewrite(payload, default_expiry_ms(call))
     return len(payload)
 

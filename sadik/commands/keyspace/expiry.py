@@ -24,6 +24,7 @@ from sadik.commands.command import Command
 from sadik.commands.session import CommandError
 from sadik.commands.values import Reply
 from sadik.node.data.records import Record
+from sadik.node.load import REWRITE_BYTES
 
 _MS: Final = 1
 _SECONDS: Final = 1000
@@ -91,6 +92,8 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
         record.delete()
     else:
         record.expire(when)
+    if len(record.stored) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
     return 1
 
 
@@ -142,6 +145,8 @@ def persist(call: Call) -> Reply:
     if record.expires_at_ms == -1 or not record.exists:
         return 0
     change_expiry(record, call.now_ms, -1)
+    if len(record.stored) > REWRITE_BYTES:
+        call.server.node.load.note_rewrite(call.session.bucket, record.key, len(record.stored))
     return 1
 
 

@@ -31,6 +31,7 @@ from sadik.node.data.batch_store import BatchSpan
 from sadik.node.data.items import Item
 from sadik.node.data.store import Store
 from sadik.node.instruments import CoordinatorInstruments
+from sadik.node.load import REWRITE_BYTES
 from sadik.node.quorums.options import ANY_ORDER
 from sadik.storage.engine import ReadBatch
 
@@ -116,7 +117,7 @@ class ExactBatches:
         self._store = store
         self._instruments = instruments
         self._answer = answer
-        self._value_bytes_max = value_bytes_max
+        self._value_bytes_max = min(value_bytes_max, REWRITE_BYTES)
         self._tables: dict[tuple[bytes, bool], tuple[list[PartitionRoute], View, quorum.Table]] = {}
 
     def table(self, name: bytes, view: View, *, is_passed: bool) -> quorum.Table:
