@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from sadik.api.resp import batcher
 from sadik.features.collections import preloading
 from sadik.features.collections.reading import CollectionReader
+from sadik.node.load import LoadMonitor
 from tests.commands.nodes import OK
 from tests.slow_links.sites import at_distance
 
@@ -146,3 +148,33 @@ def test_open_transactions_count_in_the_budget_of_clients():
         assert "evicted_clients:1" in await small("INFO", "stats")
 
     at_distance(2, story)
+
+
+@pytest.mark.parametrize("is_hot", [True, False])
+def test_the_doctor_names_a_hot_key_on_the_fast_path(is_hot, monkeypatch):
+    # With the real window, a backlog would take far more commands.
+    for name, size in {"_WINDOW_BUSY": 64, "_WINDOW_CALM": 64, "_ADMITTED_BYTES": 1}.items():
+        monkeypatch.setattr(batcher, name, size)
+
+    async def story(sites):
+        clients = [await sites.connect("n1") for _ in range(100)]
+        for client in clients:
+            for number in range(64):
+                client.send(("INCR", "visits" if is_hot else f"visits{number}"))
+        for client in clients:
+            assert all([await client.take() > 0 for _ in range(64)])
+        assert ("hot key visits" in await findings(sites)) == is_hot
+
+    at_distance(24, story)
+
+
+def test_the_doctor_names_a_large_command_on_the_fast_path(monkeypatch):
+    async def story(sites):
+        client = await sites.connect("n1")
+        # A batch takes no virtual time.
+        monkeypatch.setattr(batcher, "_STALL_US", -1)
+        monkeypatch.setattr(LoadMonitor, "was_frozen", lambda self: False)
+        assert await client("SADD", "tags", *map(str, range(100))) == 100
+        assert "ms by SADD on key tags in bucket 0" in await findings(sites)
+
+    at_distance(1, story)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from sadik.api.resp import metering
+from sadik.api.resp import bottlenecks, metering
 from sadik.api.resp.batch_window import BatchWindow
 from sadik.api.resp.connection import RespConnection
 from sadik.api.resp.leftovers import Leftovers
@@ -43,7 +43,7 @@ from sadik.kernels import resp
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.readiness import Readiness
-from sadik.node.coordinator.waking import Waking
+from sadik.node.coordinator.waking import STALL_NS, Waking
 from sadik.node.data.store import Store
 from sadik.node.load import LoadMonitor
 
@@ -57,6 +57,7 @@ _ADMITTED_BYTES: Final = 128 * 1024
 """A round takes queued connections until they have this much input."""
 _LEFT_OVER_MAX: Final = 64
 """If a turn leaves more connections with input, they queue."""
+_STALL_US: Final = STALL_NS // 1000
 _NEED_INPUT: Final = resp.NEED_INPUT
 _COMMAND: Final = resp.COMMAND
 _SKIPPED: Final = resp.SKIPPED
@@ -259,6 +260,8 @@ class Batcher:
             self._hand_back(runs, batch)
             return
         self._instruments.batch_operations.observe(batch.count)
+        if self._queue.waiting:
+            bottlenecks.note_backlog(runs, batch, next(iter(self._queue.waiting.values())))
         runs.unanswered = len(runs.lanes)
         runs.wait()
         begun_ns = monotonic_ns(self._clock)
@@ -266,6 +269,8 @@ class Batcher:
         took_us = (monotonic_ns(self._clock) - begun_ns) // 1000
         if self._instruments.slow_log.takes(took_us):
             self._log_slow(runs, batch, took_us)
+        if took_us > _STALL_US:
+            bottlenecks.note_stall(runs, batch, took_us)
         if runs.unanswered:
             runs.in_flight = True
             # Requests with local quorums must not queue behind those that wait for another site.
