@@ -35,6 +35,9 @@ Such a code may be a stored value, and every user may read the metrics. So these
 """
 _KIND: Final = re.compile(r"([A-Za-z][A-Za-z0-9_]{0,30}) ")
 
+_OPERATOR_COMMANDS: Final = ("sadik.bucket|set", "config|set")
+"""These changes can be refused while all clients are served, so they do not count as client errors."""
+
 
 class RespInstruments:
     """The instruments of one RESP server; the batcher adds a whole batch to them at once.
@@ -114,7 +117,7 @@ class RespInstruments:
     def failed(self, name: str, reply: Failure, *, is_sent: bool = True) -> None:
         """Count an error reply to a command that ran."""
         self.figures[name].failed += 1
-        self.error(reply, is_sent=is_sent)
+        self.error(reply, is_sent=is_sent and name not in _OPERATOR_COMMANDS)
 
     def rejected(self, name: str, reply: Failure, count: int = 1, *, is_sent: bool = True) -> None:
         """Count error replies to a command that did not run; ``name`` is empty for an unknown one."""
@@ -127,6 +130,7 @@ class RespInstruments:
 
         Args:
             is_sent: False for a command of an HTTP request. Its client gets an answer that HTTP counts.
+                Also False for ``_OPERATOR_COMMANDS``.
         """
         found = _KIND.match(reply.value)
         kind = "ERR" if found is None else found[1]

@@ -178,3 +178,32 @@ def test_the_doctor_names_a_large_command_on_the_fast_path(monkeypatch):
         assert "ms by SADD on key tags in bucket 0" in await findings(sites)
 
     at_distance(1, story)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_refused_operator_commands_are_no_client_errors(count):
+    async def story(sites):
+        client = await sites.connect("n1")
+        assert await client("SET", "key", "value") == OK
+        await sites.request(
+            "n1", "POST", "/v1/layout/stage", b'{"action":"weight","node":"n1","capacity":50}'
+        )
+        sites.cut(sites.names[:1], sites.names[1:])
+        await asyncio.sleep(10)
+        version = (await sites.request("n1", "GET", "/v1/layout")).document["version"]
+        for method, path, body in (
+            ("GET", "/v1/can-stop", b""),
+            ("POST", "/v1/layout/commit", b'{"version":%d}' % (version + 1)),
+            ("PATCH", "/v1/buckets/0", b'{"consistent":true}'),
+            ("DELETE", "/v1/buckets/0", b""),
+        ):
+            assert (await sites.request("n1", method, path, body)).status == 503, path
+        assert "UNAVAILABLE" in str(await client("SADIK.BUCKET", "SET", '{"consistent":true}'))
+        await asyncio.sleep(10)
+        assert "failed" not in await findings(sites)
+        assert (await sites.request("n1", "GET", "/v1/overview")).document["total"]["errors"] == []
+        assert "UNAVAILABLE" in str(await client("GET", "key"))
+        await asyncio.sleep(10)
+        assert "1 request failed" in await findings(sites)
+
+    at_distance(1, story, nodes=count)

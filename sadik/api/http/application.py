@@ -157,7 +157,7 @@ class Application:
                         raise problems.busy("too many bytes of bodies are in transfer; try again")
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
                     problem = self._problem(request, error)
-                    self._instruments.count_problem(problem, route)
+                    self._instruments.count_problem(problem, route, request.method)
                     response = problems.render(problem)
                 if "Expect" in request.headers and request.can_read_body:
                     # The client got no "100 Continue". Its body may or may not come, so no request can

@@ -12,6 +12,7 @@ from sadik.api.http.problems import ProblemError
 from sadik.api.http.transfers import body_bytes
 from sadik.commands.client_errors import ClientErrors
 from sadik.errors import Overloaded
+from sadik.features.access.rights import Right
 from sadik.metrics import SECONDS, HistogramChild, Registry
 
 _METHODS: Final = ("GET", "HEAD", "PUT", "PATCH", "POST", "DELETE")
@@ -79,12 +80,13 @@ class HttpInstruments:
         self._refused.add()
         self._client_errors.add(Overloaded.code)
 
-    def count_problem(self, problem: ProblemError, route: Route | None = None) -> None:
+    def count_problem(self, problem: ProblemError, route: Route | None = None, method: str = "") -> None:
         """Count an error that a client gets. A missing key is no error.
 
-        Errors of probes, of the dashboard and of operator commands are not counted.
+        Errors of probes, of the dashboard and of operator commands, such as conversions, are not counted.
         """
-        if route in _CLIENT_ROUTES and problem.code != "NOTFOUND":
+        is_bucket_change = route is Route.BUCKET and route.methods.get(method) is Right.ADMIN
+        if route in _CLIENT_ROUTES and not is_bucket_change and problem.code != "NOTFOUND":
             self._client_errors.add(problem.code)
 
     def count(self, route: Route | None, method: str, response: web.Response, seconds: float) -> None:
