@@ -343,7 +343,7 @@ class StorageConfig(Component):
     compaction_bytes_per_second: int = setting(
         32 * MIB,
         "bytes",
-        "Compaction rate limit. The default is about 10% of a small SSD's throughput. 0 disables compaction.",
+        "Compaction rate limit, lifted while compaction is behind. 0 disables compaction.",
         high=64 * GIB,
     )
     accept_loss: bool = setting(

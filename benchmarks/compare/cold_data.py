@@ -1,9 +1,10 @@
 """Question: how long do requests for hot keys wait while other clients read keys that are only on disk?
 
-One node holds values of 4 kB, of which the page cache has none but the hot ones. Each cold key is read only
-once, as if the data were many times larger than the page cache. The directory must not be on a tmpfs.
+The nodes hold values of 4 kB, of which the page cache has none but the hot ones. Each cold key is read only
+once, as if the data were many times larger than the page cache. The directory must not be on a tmpfs. For a
+slow disk, run this in a control group that limits reads.
 
-    python -m benchmarks.compare.cold_data [--mebibytes 1024] [--directory DIRECTORY]
+    python -m benchmarks.compare.cold_data [--mebibytes 1024] [--nodes 1] [--directory DIRECTORY]
 """
 
 from __future__ import annotations
@@ -72,10 +73,14 @@ def read(port: int, keys: Sequence[int], count: int, pause_s: float = 0) -> list
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--mebibytes", type=int, default=1024)
+    parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--directory")
     options = parser.parse_args()
     keys = list(range((options.mebibytes << 20) // len(VALUE)))
-    with TemporaryDirectory(dir=options.directory) as directory, sadik(directory, 1) as ((port,), _):
+    with (
+        TemporaryDirectory(dir=options.directory) as directory,
+        sadik(directory, options.nodes) as ((port, *_), _),
+    ):
         with redis.Redis(port=port) as client:
             for first in range(0, len(keys), 256):
                 client.mset(dict.fromkeys(keys[first : first + 256], VALUE))

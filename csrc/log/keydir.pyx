@@ -47,6 +47,7 @@ cdef enum:
     PREFETCHED_BYTES_MAX = 384
     SKIPS_PER_LOOK = 128
     BLOCK_BITS = 12
+    LARGE_BYTES = 65536
     # The leading bits divide the digests into equal stretches. A scan of one space skips the stretches without its
     # keys.
     STRETCH_BITS = 10
@@ -859,6 +860,8 @@ cdef class Keydir:
         for block in range(slot.offset >> BLOCK_BITS, ((slot.offset + length - (length >> 7) - 1) >> BLOCK_BITS) + 1):
             if not segment.cached[block >> 3] >> (block & 7) & 1:
                 return bool(self.views[slot.segment][1].admit(slot.offset, length, digest_of(slot)))
+        if length >= LARGE_BYTES:
+            self.views[slot.segment][1].request(slot.offset, length)
         return True
 
     def entries(self, digests, Py_ssize_t bytes_max=(1 << 30) - 1):

@@ -31,6 +31,7 @@ _THREADS: Final = 16
 _QUEUED_MAX: Final = 1024
 _FETCH_BYTES_MAX: Final = 64 << 20
 _READ_AHEAD_BYTES: Final = 2 << 20
+_BULK_BYTES: Final = 2048 * 16
 _EXPIRY_NS: Final = 1_000_000_000
 _EXPIRING_BYTES: Final = 1 << 30
 """While all reads are warm, only the bitmaps of this much data expire per second. That bounds their cost."""
@@ -74,6 +75,10 @@ class Residency:
                 if wanted & ~windows[window]:
                     return reads.admit_cold(_Span(self, offset, self._view[offset : offset + length]), digest)
         return True
+
+    def request(self, offset: int, length: int) -> None:
+        """Request a large range that counts as cached. After an eviction it would be read page by page."""
+        self._reads.page_cache.load([self._view[offset : offset + length]], False)
 
     def read_ahead(self, offset: int, end: int) -> bool:
         """Like ``admit``, for a sequential reader that has reached ``offset``."""
@@ -169,7 +174,9 @@ class ColdReads:
     # For readers.
 
     def require(self, digests: Buffer) -> None:
-        """Raise ``ColdRead`` if a read of some packed digests would."""
+        """Raise ``ColdRead`` if a read of some packed digests would. A bulk read trusts no bitmap."""
+        for segment in self._segments() if len(digests) > _BULK_BYTES else ():
+            segment.expire()
         self._check(digests)
         self.raise_missing()
 

@@ -66,7 +66,7 @@ _BOTTLENECKS: Final = {
     ),
     "cold_disk": (
         "often waited for disk reads, because its page cache lacked the data",
-        "This passes after a reboot. Otherwise leave more memory to the page cache, or add nodes",
+        "This is normal just after a reboot. Otherwise leave more memory to the page cache, or add nodes",
     ),
     "slow_node": (
         "was demoted because it ran much slower than its peers",

@@ -64,6 +64,9 @@ class _Residency(Protocol):
     def admit(self, offset: int, length: int, digest: bytes) -> bool:
         """Called before the read of a record with a clear bit. With False, it reads as unreadable."""
 
+    def request(self, offset: int, length: int) -> None:
+        """Called before the read of any other record of 64 KiB or more."""
+
 
 @dataclass
 class _Key:
@@ -473,6 +476,8 @@ class Keydir:
         # The length is rounded up, so its last 128th may belong to other records.
         last = (key.offset + length - length // 128 - 1) // _BLOCK_BYTES
         is_known = all(cached[at // 8] >> at % 8 & 1 for at in range(key.offset // _BLOCK_BYTES, last + 1))
+        if is_known and length >= 1 << 16:
+            found.residency.request(key.offset, length)
         return is_known or found.residency.admit(key.offset, length, digest)
 
     def _header(self, digest: bytes, key: _Key) -> segment_kernel.Header | None:
