@@ -20,14 +20,14 @@ from sadik.errors import CorruptRecord, DirectoryLocked, WrongFormat
 from sadik.features.processes import process_directories
 from sadik.members.persistence import ALIVE
 from sadik.node import identity
+from sadik.node.backup_mark import BACKUP_FILE
+from sadik.node.backup_mark import LOGS as LOGS
 from sadik.storage.engine import Engine
 from sadik.storage.manifest import MANIFEST_FILE
 from sadik.storage.segment_file import replace_file
 
 FORMAT: Final = 1
-FILE_NAME: Final = "BACKUP"
-LOGS: Final = ("log", "hints")
-"""The directories of a node's two logs: its data and its hints."""
+FILE_NAME: Final = BACKUP_FILE
 
 
 class NodeCopy(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from sadik.config import NodeConfig
 from sadik.env.files import Files, Lock
 from sadik.errors import DirectoryLocked
+from sadik.node import backup_mark
 from sadik.node.environment import Environment
 from sadik.node.identity import (
     FROM_BACKUP,
@@ -60,7 +61,8 @@ def open_directory(
         identity: The record for an empty directory, of a node that joins a cluster.
     Raises:
         DirectoryLocked: Another process has it.
-        WrongFormat: It is not this node's, not Sadik's, of a newer format or other features, or too old.
+        WrongFormat: It is not this node's, not Sadik's, of a newer format or other features, too old, or a
+            wrong copy of a backup.
         StorageError, OSError: It cannot be opened.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
@@ -76,6 +78,8 @@ def open_directory(
             except BlockingIOError as error:
                 raise DirectoryLocked(f"{directory} is in use by another process") from error
             undo.callback(lock.release)
+            backup_mark.check_place(files, directory)
+            backup_mark.check_copy(files, directory, config.parts.engines.names())
             identity = read_or_found(
                 files,
                 directory,

@@ -13,7 +13,7 @@ from sadik.env.platforms import count_cores
 from sadik.errors import DirectoryLocked, InvalidRequest, WrongFormat
 from sadik.features.processes import process_directories as directories
 from sadik.ids import PROCESSES_MAX, process_name
-from sadik.node import identity
+from sadik.node import backup_mark, identity
 
 log = logging.getLogger("sadik.supervisor")
 
@@ -71,6 +71,7 @@ class DataDirectory:
                 raise DirectoryLocked(f"{self._root} is in use by another process") from error
             self._record = directories.read(files, self._root)
             self.found = directories.found_in(files, self._root)
+            self._check_backup()
             first = self._read_first()
             self.node = first.node_id if first else None
             _check_name(self.node)
@@ -103,6 +104,19 @@ class DataDirectory:
         if record != self._record:
             directories.write(self._files, self._root, self.wanted, self._listed)
             self._record = record
+
+    def _check_backup(self) -> None:
+        """Refuse a wrong copy of a backup before any process can spread its flushes to the others."""
+        files, root = self._files, self._root
+        further = [directories.directory_of(root, number) for number in self.found]
+        for place in (root, *further):
+            backup_mark.check_place(files, place)
+        if backup_mark.is_unchecked(files, root):
+            for place in further:
+                if files.names(place) and not files.exists(f"{place}/{identity.FROM_BACKUP}"):
+                    raise backup_mark.copied_over(place)
+        for place in (*further, root):
+            backup_mark.check_copy(files, place, self._config.parts.engines.names())
 
     def _read_first(self) -> identity.IdentityRecord | None:
         root, engine = self._root, self._config.storage.engine

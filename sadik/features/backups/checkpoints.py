@@ -25,6 +25,7 @@ from sadik.env.worker import Worker
 from sadik.errors import InvalidRequest, StorageError, StorageFailed, Unavailable
 from sadik.features.backups import copies
 from sadik.node.background import computed
+from sadik.node.backup_mark import MARK_TEXT
 from sadik.node.identity import FILE_NAME as BIRTH
 from sadik.node.identity import FROM_BACKUP, IdentityRecord
 from sadik.node.identity import encode as encode_identity
@@ -44,7 +45,6 @@ LEASE_S: Final = 600.0
 _CHECK_S: Final = 5.0
 _POLL_S: Final = 0.005
 _WAIT_S: Final = 1.0
-_FROM_BACKUP_TEXT: Final = b"This directory is from a backup. A node that starts on it removes this file.\n"
 
 
 class NodeLog(NamedTuple):
@@ -208,7 +208,7 @@ class Checkpoints:
         for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
             if self._files.exists(f"{pinned.path}/{name}"):
                 contents[name] = self._read_file(f"{pinned.path}/{name}")
-        pinned.contents = contents | {FROM_BACKUP: _FROM_BACKUP_TEXT}
+        pinned.contents = contents | {FROM_BACKUP: MARK_TEXT}
         pinned.files = {f"{part}/{file.name}": file for file in files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:

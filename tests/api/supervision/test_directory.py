@@ -134,3 +134,19 @@ def test_options_that_allow_one_process_only(tmp_path: Path, options: dict[str, 
     with pytest.raises(InvalidRequest, match=reason):
         opened(tmp_path / "new", processes=2, **options)
     assert not (tmp_path / "new").exists()
+
+
+def test_a_backup_must_replace_the_directories_of_all_processes(tmp_path: Path) -> None:
+    make(tmp_path, 2)
+    (tmp_path / "FROM-BACKUP").write_text("from a backup")
+    with pytest.raises(WrongFormat, match="process-2 is not part of the backup"):
+        opened(tmp_path)
+    (nested := tmp_path / "process-2" / "n1~2").mkdir()
+    (nested / "FROM-BACKUP").write_text("from a backup")
+    with pytest.raises(WrongFormat, match=r"copied into the data directory, as .*process-2/n1~2"):
+        opened(tmp_path)
+    (nested / "FROM-BACKUP").rename(tmp_path / "process-2" / "FROM-BACKUP")
+    opened(tmp_path)
+    # The first process has started and removed its mark, and the second one has not.
+    (tmp_path / "FROM-BACKUP").unlink()
+    assert opened(tmp_path).found == [2]

@@ -1,0 +1,101 @@
+"""Refuses a data directory into which a backup was copied wrongly.
+
+A backup that is copied over a directory leaves the newer segments in place. Their writes, deletes and flushes
+would win, so the node would serve the state that the operator wanted to undo.
+
+A backup writes a text into its ``FROM-BACKUP`` marks. The first start empties the mark after the check,
+because that start adds segments of its own, and may crash before it removes the mark.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing
+from typing import Final
+
+from sadik.env.files import Files
+from sadik.errors import WrongFormat
+from sadik.node.identity import FROM_BACKUP
+from sadik.storage.checkpoint import FIRST_GENERATION
+from sadik.storage.installed import HINTS
+from sadik.storage.manifest import MANIFEST_FILE, read_manifest
+from sadik.storage.segment_file import replace_file, segment_name, segment_number
+
+BACKUP_FILE: Final = "BACKUP"
+"""The file that lists the nodes of a backup."""
+MARK_TEXT: Final = b"This directory is from a backup. A node that starts on it removes this file.\n"
+LOGS: Final = ("log", HINTS)
+"""The directories of a node's two logs: its data and its hints."""
+_PROCESS_PREFIX: Final = "process-"
+
+
+def check_place(files: Files, directory: str) -> None:
+    """Refuse a whole backup, and a directory with a node's backup nested in it.
+
+    Raises:
+        WrongFormat: The directory is one of the two.
+        OSError: It cannot be read.
+    """
+    if files.exists(f"{directory}/{BACKUP_FILE}"):
+        raise WrongFormat(
+            f"{directory} holds the backup of a whole cluster, not the data of one node: copy one of its "
+            "subdirectories to each node, or use `sadik restore`. Nothing was changed"
+        )
+    for name in files.names(directory):
+        if not name.startswith(_PROCESS_PREFIX) and files.exists(f"{directory}/{name}/{FROM_BACKUP}"):
+            _, is_process, number = name.partition("~")
+            remedy = (
+                f"it must be the subdirectory {_PROCESS_PREFIX}{number} of the node's directory"
+                if is_process
+                else f"move {directory} away, and give the copy its name"
+            )
+            raise WrongFormat(
+                f"the backup was copied into the data directory, as {directory}/{name}, where the node would "
+                f"ignore it: {remedy}. Nothing was changed"
+            )
+
+
+def is_unchecked(files: Files, directory: str) -> bool:
+    """Whether a directory comes from a backup, and no node has started on it yet. Raises OSError."""
+    if not files.exists(path := f"{directory}/{FROM_BACKUP}"):
+        return False
+    with closing(files.open(path)) as file:
+        return file.size() > 0
+
+
+def check_copy(files: Files, directory: str, engines: Iterable[str]) -> None:
+    """Refuse a directory that has other data beside that of a backup. This happens at its first start only.
+
+    Args:
+        engines: The names of all storage engines, which are also those of their directories.
+    Raises:
+        WrongFormat: The backup was copied over existing data.
+        OSError: The directory cannot be read or written.
+    """
+    if not is_unchecked(files, directory):
+        return
+    leftovers = [name for name in engines if name not in LOGS and files.exists(f"{directory}/{name}")]
+    leftovers += [f"{log}/{name}" for log in LOGS for name in _leftovers(files, f"{directory}/{log}")]
+    if leftovers:
+        raise copied_over(f"{directory}/{leftovers[0]}")
+    replace_file(files, directory, FROM_BACKUP, b"")
+
+
+def copied_over(leftover: str) -> WrongFormat:
+    """The error for a file or directory that does not belong to the backup around it."""
+    return WrongFormat(
+        f"a backup was copied over existing data: {leftover} is not part of the backup, and its later writes "
+        "and flushes would hide the backup's keys. Move the node's whole data directory away, and copy the "
+        "backup again. Nothing was changed"
+    )
+
+
+def _leftovers(files: Files, log: str) -> list[str]:
+    """The files of a log that are not from a backup. The engine reports a missing or damaged manifest."""
+    if (manifest := read_manifest(files, log)) is None:
+        return []
+    if manifest.generation != FIRST_GENERATION:
+        # `cp -n` and `rsync -u` keep the manifest of the existing log.
+        return [MANIFEST_FILE]
+    listed = {segment_name(one.header.number) for one in manifest.segments}
+    return [name for name in files.names(log) if segment_number(name) is not None and name not in listed]
