@@ -58,6 +58,10 @@ class BackupRecord(msgspec.Struct, frozen=True):
     nodes: list[NodeCopy]
     missing: list[str] = []
 
+    def places(self, directory: str) -> list[str]:
+        """The directories of all processes in the backup at ``directory``."""
+        return [f"{directory}/{copy.directory}" for copy in self.nodes]
+
     def write(self, files: Files, directory: str) -> None:
         """Write the file ``BACKUP``, which marks the backup as finished. Raises OSError."""
         replace_file(files, directory, FILE_NAME, msgspec.json.format(msgspec.json.encode(self)) + b"\n")
@@ -121,7 +125,7 @@ def copies_in(files: Files, directory: str) -> list[str]:
         OSError: The directory cannot be read.
     """
     if files.exists(f"{directory}/{FILE_NAME}"):
-        return [f"{directory}/{copy.directory}" for copy in read_record(files, directory).nodes]
+        return read_record(files, directory).places(directory)
     path = f"{directory}/{identity.FILE_NAME}"
     if not files.exists(path):
         if any(files.exists(f"{directory}/{name}.gz") for name in (FILE_NAME, identity.FILE_NAME)):

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
 
-from sadik.backup.directory import FILE_NAME, LOGS, check_manifest, copies_in, read_record
+from sadik.backup.directory import FILE_NAME, LOGS, BackupRecord, check_manifest, copies_in, read_record
 from sadik.backup.exact_copies import ExactCopies, MissingPartitions
 from sadik.backup.merging import Merged
 from sadik.backup.originals import opened
@@ -58,22 +58,29 @@ class VerificationReport:
     missing: list[str] = field(default_factory=list)
     gaps: list[MissingPartitions] = field(default_factory=list)
 
+    @property
+    def is_sound(self) -> bool:
+        return not (self.findings or self.gaps)
 
-def verify(files: Files, directory: str, progress: Callable[[str], None]) -> VerificationReport:
+
+def verify(
+    files: Files, directory: str, progress: Callable[[str], None], record: BackupRecord | None = None
+) -> VerificationReport:
     """Read all logs of a backup or a data directory, and report their damage.
 
     Args:
         progress: Called with the path of each log before the log is read.
+        record: The record of a new backup, which has no file ``BACKUP`` yet.
     Raises:
         DirectoryLocked: A running node uses the directory.
         WrongFormat: This is neither a backup nor a data directory, or one of a newer format.
         OSError: The directory cannot be read.
     """
-    copies = copies_in(files, directory)
-    report = VerificationReport()
-    is_backup = files.exists(f"{directory}/{FILE_NAME}")
-    if is_backup:
+    if record is None and files.exists(f"{directory}/{FILE_NAME}"):
         record = read_record(files, directory)
+    copies = record.places(directory) if record else copies_in(files, directory)
+    report, is_backup = VerificationReport(), record is not None
+    if record is not None:
         report.missing = record.missing
         for copy in record.nodes:
             for log in LOGS:

@@ -2,7 +2,8 @@
 
 Each node makes a checkpoint, and keeps its files until they are copied. A file on the backup's disk gets a
 hard link, and other files are read from their node. The checkpoints of hints are made before those of data.
-So a hint that is delivered meanwhile is in one of the two.
+So a hint that is delivered meanwhile is in one of the two. The finished copy is verified while the nodes
+still keep their files, so a damaged file of an earlier backup can be replaced.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from sadik.backup.directory import (
     manifest_digest,
     read_record,
 )
+from sadik.backup.verification import VerificationReport
 from sadik.backup.verification import verify as read_whole
 from sadik.cli import tables
 from sadik.cli.remote import Document, Remote, RemoteError
@@ -134,6 +136,7 @@ class BackupCopier:
         since: Directory of an earlier backup.
         copied, linked: The bytes that were copied, and the bytes that were hard-linked.
         same_disk: The data directories that are on the backup's disk.
+        replaced: The files that were read from their nodes, because the earlier backup's are damaged.
     """
 
     directory: str
@@ -145,7 +148,10 @@ class BackupCopier:
     linked: int = 0
     count: int = 0
     same_disk: set[str] = field(default_factory=set)
+    replaced: list[str] = field(default_factory=list)
     _renewed_ns: int = 0
+    _reused: dict[str, tuple[OpenCheckpoint, str, int]] = field(default_factory=dict)
+    """The checkpoint, name and size of each file that comes from the earlier backup, by its path."""
 
     def copy(self, held: OpenCheckpoint) -> None:
         """Copy all files of one checkpoint. Raises RemoteError, OSError."""
@@ -164,21 +170,40 @@ class BackupCopier:
         for file in held.document["files"]:
             name, size = file["name"], file["bytes"]
             salt = headers[os.path.basename(name)].salt
-            task = self.progress.add_task(f"{held.node} {name}", total=size)
             source = f"{held.document['path']}/{name}"
             if _device_of(source, size, salt) == os.stat(place).st_dev:
                 self.same_disk.add(held.document["path"].partition(f"/{COPIES}/")[0])
-            if self._link(source, f"{place}/{name}", size, salt) or (
-                before is not None and self._take(f"{before}/{name}", f"{place}/{name}", size, salt)
-            ):
+            if self._link(source, f"{place}/{name}", size, salt):
+                self.linked += size
+            elif before is not None and self._take(f"{before}/{name}", f"{place}/{name}", size, salt):
+                self._reused[f"{place}/{name}"] = held, name, size
                 self.linked += size
             else:
-                self._fetch(held, name, f"{place}/{name}", size, task)
-                self.copied += size
-            self.progress.remove_task(task)
+                self._fetch(held, name, f"{place}/{name}", size)
             self.count += 1
         self.files.sync_directory(f"{place}/{held.log}")
         self.files.sync_directory(place)
+
+    def verify(self, record: BackupRecord) -> VerificationReport:
+        """Verify the copy, and replace damaged files of the earlier backup. Raises RemoteError, OSError."""
+        task = self.progress.add_task("verifying", total=None)
+
+        def show(log: str) -> None:
+            self.progress.update(task, description=f"verifying {log}")
+            self._renew_checkpoints()
+
+        report = read_whole(self.files, self.directory, show, record)
+        # A finding names a file, or a whole log.
+        damaged = tuple(finding.path for finding in report.findings)
+        self.replaced = [path for path in self._reused if path.startswith(damaged)]
+        for path in self.replaced:
+            held, name, size = self._reused[path]
+            # The earlier backup shares the file, and must not change.
+            os.unlink(path)
+            self.linked -= size
+            self._fetch(held, name, path, size)
+            self.files.sync_directory(os.path.dirname(path))
+        return read_whole(self.files, self.directory, show, record) if self.replaced else report
 
     def _link(self, source: str, target: str, size: int, salt: bytes) -> bool:
         """Hard-link a segment if the local file is the right one. Its path may be from another machine."""
@@ -191,15 +216,20 @@ class BackupCopier:
         return True
 
     def _take(self, source: str, target: str, size: int, salt: bytes) -> bool:
-        """Link or copy a segment from the earlier backup. Returns False if that lacks it."""
+        """Link or copy a segment from the earlier backup. Returns False if that cannot give it."""
         if not _is_segment(source, size, salt):
             return False
         if not self._link(source, target, size, salt):
-            shutil.copyfile(source, target)
+            try:
+                shutil.copyfile(source, target)
+            except OSError:
+                Path(target).unlink(missing_ok=True)
+                return False
             self._sync(target)
         return True
 
-    def _fetch(self, held: OpenCheckpoint, name: str, target: str, size: int, task: Any) -> None:
+    def _fetch(self, held: OpenCheckpoint, name: str, target: str, size: int) -> None:
+        task = self.progress.add_task(f"{held.node} {name}", total=size)
         file = self.files.open(target, create=True)
         try:
             offset = 0
@@ -215,6 +245,8 @@ class BackupCopier:
             file.sync()
         finally:
             file.close()
+        self.progress.remove_task(task)
+        self.copied += size
 
     def _renew_checkpoints(self) -> None:
         """Tell all nodes that their files are still wanted."""
@@ -284,11 +316,14 @@ def _device_of(path: str, size: int, salt: bytes) -> int | None:
     help="Proceed even if W or more nodes are down. Data held only by those nodes is omitted.",
 )
 @click.pass_obj
-def backup(session: CliSession, directory: str, since: str | None, partial: bool) -> None:
+def backup(session: CliSession, directory: str, since: str | None, partial: bool) -> int:
     """Back up the running cluster into DIR, a new directory on this machine.
 
     The backup contains every write acknowledged before it started. Files on the same file system are
     hard-linked rather than copied, so copy such a backup to another disk afterwards.
+
+    The command ends with the checks of `sadik verify`. If a node's own files are corrupt, it keeps the
+    backup, lists them, and exits with 1.
     """
     began_ms = SystemClock().wall_ms()
     with reporting_errors(directory):
@@ -296,8 +331,9 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         if not is_empty(files, directory):
             raise click.UsageError(f"{directory} is not empty: a backup needs a directory of its own")
         status = session.remote.get("/v1/status")
-        if since is not None and read_record(files, since).cluster_id != status["cluster_id"]:
-            raise click.UsageError(f"--since {since} is a backup of another cluster")
+        if since is not None and (flaw := _flaw_of(since, status["cluster_id"])):
+            session.note(f"--since is ignored, and all data is transferred: {flaw}", "yellow")
+            since = None
         # Each process of a node has logs of its own.
         members = whole_nodes.processes(session.remote.get("/v1/members")["members"])
         nodes = session.everybody(members)
@@ -315,7 +351,6 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         held: list[OpenCheckpoint] = []
         try:
             held += _hold(session, nodes, members)
-            copier = _copy(session, directory, since, held)
             copies = [
                 NodeCopy(
                     node,
@@ -329,6 +364,11 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
                 for node in nodes
             ]
             record = BackupRecord(FORMAT, status["cluster"], status["cluster_id"], began_ms, copies, missing)
+            with _progress_bars(session) as progress:
+                copier = BackupCopier(directory, since, progress, held)
+                for one in held:
+                    copier.copy(one)
+                report = copier.verify(record)
             record.write(files, directory)
         except BaseException:
             for name in os.listdir(directory):
@@ -348,6 +388,10 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         "bytes": copier.copied + copier.linked,
         "bytes_copied": copier.copied,
         "same_disk": sorted(copier.same_disk),
+        "replaced": len(copier.replaced),
+        "sound": report.is_sound,
+        "damages": [finding._asdict() for finding in report.findings],
+        "gaps": [str(gap) for gap in report.gaps],
     }
     total, copied = (tables.size(number) for number in (copier.copied + copier.linked, copier.copied))
     session.show(
@@ -366,6 +410,23 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
             "would be lost with that disk: copy it to another one",
             "yellow",
         )
+    if copier.replaced:
+        what = counted(len(copier.replaced), "damaged file")
+        session.note(f"{since} has {what}, which this backup has read from the nodes again", "yellow")
+    if not report.is_sound:
+        for line in _damage_lines(report):
+            session.note(line, "red")
+        session.note("the backup is kept, but fails verification: `sadik doctor` checks the nodes", "red")
+    return 0 if report.is_sound else 1
+
+
+def _flaw_of(earlier: str, cluster_id: str) -> str:
+    """The reason why a backup cannot build on an earlier one, or "". A daily backup must not stop for it."""
+    try:
+        record = read_record(SystemFiles(), earlier)
+    except (WrongFormat, OSError) as error:
+        return str(error)
+    return "" if record.cluster_id == cluster_id else f"{earlier} is a backup of another cluster"
 
 
 def _hold(session: CliSession, nodes: dict[str, Remote], members: whole_nodes.Parts) -> list[OpenCheckpoint]:
@@ -406,17 +467,11 @@ def _layout_step(session: CliSession) -> tuple[int, str]:
     return layout["version"], layout["step"]
 
 
-def _copy(
-    session: CliSession, directory: str, since: str | None, held: Sequence[OpenCheckpoint]
-) -> BackupCopier:
+def _progress_bars(session: CliSession) -> Progress:
     console = people(stderr=True)
     columns = [TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeRemainingColumn()]
     hidden = session.as_json or not console.is_terminal
-    with Progress(*columns, console=console, transient=True, disable=hidden) as progress:
-        copier = BackupCopier(directory, since, progress, held)
-        for one in held:
-            copier.copy(one)
-    return copier
+    return Progress(*columns, console=console, transient=True, disable=hidden)
 
 
 @click.command(cls=RemoteCommand, short_help="Check a backup for corruption.")
@@ -431,7 +486,7 @@ def verify(session: CliSession, directory: str) -> int:
     with reporting_errors(directory):
         report = read_whole(SystemFiles(), directory.rstrip("/") or "/", partial(note_reading, session))
     document = {
-        "sound": not report.findings and not report.gaps,
+        "sound": report.is_sound,
         "damages": [finding._asdict() for finding in report.findings],
         "records": report.keys,
         "bytes": report.bytes,
@@ -440,20 +495,22 @@ def verify(session: CliSession, directory: str) -> int:
         "missing": report.missing,
         "gaps": [str(gap) for gap in report.gaps],
     }
-    lines = [f"{path}: {reason}" for path, reason in report.findings]
-    read = f"{counted(report.logs, 'log')} with {counted(report.keys, 'record')}"
-    if not report.findings:
-        lines.append(f"{read}: nothing is damaged")
-    else:
-        lost = counted(report.lost, "key") if report.lost else "no key"
-        lines.append(f"{lost} known by name cannot be read from any copy")
-    if report.nameless:
-        what = counted(report.nameless, "log")
-        lines.append(f"{what} lost parts without a trace of their keys: only other nodes' copies have those")
-    session.show(document, *lines, *map(str, report.gaps))
+    read = f"{counted(report.logs, 'log')} with {counted(report.keys, 'record')}: nothing is damaged"
+    session.show(document, *([] if report.findings else [read]), *_damage_lines(report))
     if report.missing:
         session.note(f"made without {', '.join(report.missing)}, which were down", "yellow")
-    return 1 if report.findings or report.gaps else 0
+    return 0 if report.is_sound else 1
+
+
+def _damage_lines(report: VerificationReport) -> Iterator[str]:
+    yield from (f"{path}: {reason}" for path, reason in report.findings)
+    if report.findings:
+        lost = counted(report.lost, "key") if report.lost else "no key"
+        yield f"{lost} known by name cannot be read from any copy"
+    if report.nameless:
+        what = counted(report.nameless, "log")
+        yield f"{what} lost parts without a trace of their keys: only other nodes' copies have those"
+    yield from map(str, report.gaps)
 
 
 COMMANDS: Final[tuple[click.Command, ...]] = (backup, verify)

@@ -177,6 +177,48 @@ def test_damage_is_named_and_is_code_1(sadik, source, tmp_path):
     assert any(path.name in damage["path"] for damage in document["damages"])
 
 
+def flip(path, at):
+    data = bytearray(path.read_bytes())
+    data[at] ^= 1
+    path.write_bytes(data)
+
+
+FLAWS = {
+    "record": lambda backup, segment: flip(segment, 1000),
+    "second header": lambda backup, segment: flip(segment, 70),
+    "footer": lambda backup, segment: flip(segment, -3),
+    "truncated": lambda backup, segment: segment.write_bytes(segment.read_bytes()[:900]),
+    "missing file": lambda backup, segment: segment.unlink(),
+    "manifest": lambda backup, segment: (segment.parent / "MANIFEST").write_bytes(b"x"),
+    "incomplete": lambda backup, segment: (backup / "BACKUP").unlink(),
+    "record of the backup": lambda backup, segment: (backup / "BACKUP").write_text("{"),
+    "another cluster": lambda backup, segment: (backup / "BACKUP").write_text(
+        (backup / "BACKUP").read_text().replace("0" * 32, "1" * 32)
+    ),
+}
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_a_backup_is_sound_whatever_it_builds_on(sadik, source, tmp_path, flaw):
+    old, new = tmp_path / "old", tmp_path / "new"
+    sadik("backup", str(old))
+    FLAWS[flaw](old, min((old / "n1" / "log").glob("*.segment")))
+    before = content(old)
+    ran = sadik("backup", str(new), "--since", str(old))
+    assert (ran.code, sadik("verify", str(new)).code) == (0, 0)
+    assert (content(new / "n1"), content(old)) == (content(source.place), before)
+    assert ("has 1 damaged file" in ran.err) == (flaw in ("record", "second header", "footer"))
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_the_backup_of_a_damaged_node_is_kept_but_fails(sadik, source, tmp_path, is_linked):
+    source.path = str(source.place) if is_linked else source.path
+    flip(segment := min((source.place / "log").glob("*.segment")), 1000)
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, segment.name in ran.err, "fails verification" in ran.err) == (1, True, True)
+    assert ((tmp_path / "backup" / "BACKUP").exists(), source.held) == (True, set())
+
+
 def test_an_archive_is_to_be_unpacked_first(sadik, tmp_path):
     archive = tmp_path / "monday.tar.gz"
     archive.touch()
