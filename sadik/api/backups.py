@@ -12,6 +12,7 @@ from sadik.env.entropy import Entropy
 from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.features.backups.checkpoints import Checkpoints, NodeLog
+from sadik.features.backups.relay import BackupRelay
 from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
 from sadik.node.pace import Pace
@@ -52,4 +53,5 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         node.clock,
         limit,
     )
-    return Backups(checkpoints, restoring, lines, node.administration.processes)
+    relay = BackupRelay(node.peers, node.members.present, checkpoints, restoring)
+    return Backups(checkpoints, restoring, lines, node.administration.processes, relay)

@@ -35,6 +35,7 @@ from sadik.backup.directory import (
 from sadik.backup.verification import VerificationReport
 from sadik.backup.verification import verify as read_whole
 from sadik.cli import tables
+from sadik.cli.member_access import MemberAccess, access_to
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
@@ -95,10 +96,11 @@ def note_reading(session: CliSession, log: str) -> None:
 
 
 class OpenCheckpoint(NamedTuple):
-    """A checkpoint of one of a node's logs."""
+    """A checkpoint of one of a node's logs. ``relayed`` has the parameters by which requests reach it."""
 
     node: str
     remote: Remote
+    relayed: dict[str, str]
     log: str
     document: Document
 
@@ -109,7 +111,7 @@ class OpenCheckpoint(NamedTuple):
         return base64.b64decode(self.document["contents"][name])
 
     def read(self, name: str, offset: int) -> bytes:
-        query = {"checkpoint": self.document["checkpoint"], "file": name, "offset": offset}
+        query = {"checkpoint": self.document["checkpoint"], "file": name, "offset": offset, **self.relayed}
         return self.remote.ask("GET", "/v1/checkpoints", query=query).body
 
     @property
@@ -119,13 +121,14 @@ class OpenCheckpoint(NamedTuple):
 
     def wait(self) -> None:
         """Wait a moment for the files of a pending checkpoint."""
-        order = {"of": self.log, "checkpoint": self.document["checkpoint"]}
+        order = {"of": self.log, "checkpoint": self.document["checkpoint"], **self.relayed}
         self.document.update(self.remote.post("/v1/checkpoints", order, timeout_s=_CHECKPOINT_TIMEOUT_S))
 
     def release(self) -> None:
         # A node that cannot be reached releases it by itself.
         with suppress(RemoteError):
-            self.remote.ask("DELETE", "/v1/checkpoints", query={"checkpoint": self.document["checkpoint"]})
+            query = {"checkpoint": self.document["checkpoint"], **self.relayed}
+            self.remote.ask("DELETE", "/v1/checkpoints", query=query)
 
 
 @dataclass
@@ -336,7 +339,8 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
             since = None
         # Each process of a node has logs of its own.
         members = whole_nodes.processes(session.remote.get("/v1/members")["members"])
-        nodes = session.everybody(members)
+        access = access_to(session, members, status["cluster_id"])
+        nodes = access.remotes
         holders = {node["node"] for node in session.remote.get("/v1/layout")["nodes"]}
         names = {one["node"] for one in members if node_of(one["node"]) in holders}
         missing = sorted((holders | names) - nodes.keys())
@@ -350,7 +354,8 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         os.makedirs(directory, exist_ok=True)
         held: list[OpenCheckpoint] = []
         try:
-            held += _hold(session, nodes, members)
+            with access.explaining_errors():
+                held += _hold(session, access, members)
             copies = [
                 NodeCopy(
                     node,
@@ -364,7 +369,7 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
                 for node in nodes
             ]
             record = BackupRecord(FORMAT, status["cluster"], status["cluster_id"], began_ms, copies, missing)
-            with _progress_bars(session) as progress:
+            with access.explaining_errors(), _progress_bars(session) as progress:
                 copier = BackupCopier(directory, since, progress, held)
                 for one in held:
                     copier.copy(one)
@@ -429,13 +434,13 @@ def _flaw_of(earlier: str, cluster_id: str) -> str:
     return "" if record.cluster_id == cluster_id else f"{earlier} is a backup of another cluster"
 
 
-def _hold(session: CliSession, nodes: dict[str, Remote], members: whole_nodes.Parts) -> list[OpenCheckpoint]:
+def _hold(session: CliSession, access: MemberAccess, members: whole_nodes.Parts) -> list[OpenCheckpoint]:
     """Make a checkpoint of each log of each process.
 
     Old replicas give data back once a layout has settled, and the conversion of a bucket moves its keys.
     Where that happens between two checkpoints, a key may be in neither: then all are made again.
     """
-    groups = whole_nodes.by_node(members)
+    groups, nodes = whole_nodes.by_node(members), access.remotes
     for _ in range(_TRIES):
         before = _layout_step(session)
         held: list[OpenCheckpoint] = []
@@ -443,11 +448,11 @@ def _hold(session: CliSession, nodes: dict[str, Remote], members: whole_nodes.Pa
             for log in reversed(LOGS):
                 for node, remote in nodes.items():
                     # Older versions refuse the field "process", and have only one process.
-                    named = {"process": node} if len(groups[node_of(node)]) > 1 else {}
+                    named = {"process": node} if len(groups[node_of(node)]) > 1 else access.relayed(node)
                     document = remote.post(
                         "/v1/checkpoints", {"of": log, **named}, timeout_s=_CHECKPOINT_TIMEOUT_S
                     )
-                    held.append(OpenCheckpoint(node, remote, log, document))
+                    held.append(OpenCheckpoint(node, remote, access.relayed(node), log, document))
             # The two checkpoints of the last node have all other checkpoints of data between them.
             marks = {(one.node, one.document.get("conversions")) for one in held}
             if len(marks) == len(nodes) and _layout_step(session) == before:

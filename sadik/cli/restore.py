@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -22,6 +22,7 @@ from sadik.backup.originals import opened
 from sadik.backup.verification import Finding, damages_of
 from sadik.cli.backup import BackupDirectory, note_reading, reporting_errors
 from sadik.cli.buckets import CONVERSION_S
+from sadik.cli.member_access import access_to
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
@@ -55,6 +56,7 @@ class RestoreRun:
 
     Attributes:
         origin: The cluster and the time of the backup, as a query. Without it the cluster takes all records.
+        relayed: The parameters by which the first remote reaches each node, if the nodes have no remotes.
         sets: Keys and elements that the cluster has got.
         outdated: Records that the cluster has left out, because it has them or has deleted them.
         hidden: Records whose bucket was flushed after they were written.
@@ -65,6 +67,7 @@ class RestoreRun:
 
     remotes: list[Remote]
     origin: dict[str, object] | None = None
+    relayed: Sequence[dict[str, str]] = ()
     sets: int = 0
     outdated: int = 0
     hidden: int = 0
@@ -79,10 +82,11 @@ class RestoreRun:
             return ["with --all, keys that were deleted after the backup may come back"]
         found: list[str] = []
         is_first = True
-        for remote in self.remotes:
+        nodes = [(self.remotes[0], one) for one in self.relayed] or [(one, {}) for one in self.remotes]
+        for remote, relayed in nodes:
             try:
                 answer = remote.parsed(
-                    remote.ask("POST", "/v1/restore", query=self.origin, headers=_BYTES, body=b"")
+                    remote.ask("POST", "/v1/restore", query=self.origin | relayed, headers=_BYTES, body=b"")
                 )
                 found += answer["warnings"]
                 is_first &= answer["is_first"]
@@ -175,7 +179,8 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
     """
     with reporting_errors(directory), ExitStack() as stack:
         places = copies_in(SystemFiles(), directory)
-        remotes = list(session.everybody().values())
+        members = session.remote.get("/v1/members")["members"]
+        access = access_to(session, members, session.remote.get("/v1/status")["cluster_id"])
         engines: list[Engine] = []
         hints: list[Engine] = []
         damages: list[Finding] = []
@@ -196,7 +201,9 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
             raise WrongFormat(f"nothing in {directory} can be read")
         merged = Merged(engines)
         cluster_id, made_ms = origin_of(SystemFiles(), directory, engines[0])
-        run = RestoreRun(remotes, None if takes_all else {"cluster_id": cluster_id, "made_ms": made_ms})
+        origin: dict[str, object] = {"cluster_id": cluster_id, "made_ms": made_ms}
+        relayed = [one for one in map(access.relayed, access.remotes) if one]
+        run = RestoreRun(access.entrances(), None if takes_all else origin, relayed)
         for warning in (warnings := run.warnings(merged.buckets)):
             session.note(warning, "yellow")
         set_buckets(session, merged.buckets)

@@ -144,6 +144,10 @@ class Kind(IntEnum):
     """A step of the proof that deletes may be forgotten (``node/purging/messages.py``)."""
     CONVERT = 67
     """A step of the copy of a bucket, or its records (``features/conversions/messages.py``)."""
+    BACKUP = 68
+    """A step of a backup or a restore that the sender relays (``features/backups/relay.py``)."""
+    NEWER = 69
+    """Asks how many keys of a backup have changed since (``features/backups/newer_keys.py``)."""
     PREFETCH = 70
     """Digests of records to load into the page cache before the reply (``node/replica/prefetch.py``)."""
 

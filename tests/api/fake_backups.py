@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
+from sadik.api.http.backup_routes import Backups
 from sadik.errors import InvalidRequest
+from sadik.features.backups.relay import BackupRelay
 from tests.api.fake_administration import FakeAdministration
 
 
@@ -57,3 +60,9 @@ class FakeLines:
     async def write(self, bucket: bytes, body: bytes) -> dict[str, int]:
         self._fail()
         return {"lines": 1, "expired": 0}
+
+
+def fake_backups(administration: FakeAdministration) -> Backups:
+    checkpoints, restoring = FakeCheckpoints(administration), FakeRestoring(administration)
+    relay = BackupRelay(Mock(node="n1"), lambda: {"n1"}, checkpoints, restoring)
+    return Backups(checkpoints, restoring, FakeLines(administration), administration.processes, relay)

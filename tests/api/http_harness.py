@@ -20,7 +20,7 @@ from sadik.env.entropy import SystemEntropy
 from sadik.metrics import Registry
 from sadik.settings import Address
 from tests.api.fake_administration import FakeAdministration
-from tests.api.fake_backups import FakeCheckpoints, FakeLines, FakeRestoring
+from tests.api.fake_backups import fake_backups
 from tests.api.fake_commands import FakeCommands
 from tests.api.fake_coordinator import FakeCoordinator
 from tests.api.login_parts import logins
@@ -145,7 +145,7 @@ async def serving(limits: HttpLimits | None = None, secret: bytes | None = None)
     known = logins(secret)
     registry = Registry(process=False)
     config = NodeConfig(secret=secret, http=HttpConfig(listen=Address("127.0.0.1", 0)))
-    backups = Backups(FakeCheckpoints(cluster), FakeRestoring(cluster), FakeLines(cluster), cluster.processes)
+    backups = fake_backups(cluster)
     server = HttpServer(
         coordinator,
         config,

@@ -27,19 +27,29 @@ Step = Callable[[Awaitable[Any]], Any]
 """The function of ``in_steps``."""
 
 
-def sadik(step: Step, nodes: Cluster, *arguments: str, before: Callable[..., None] | None = None) -> Ran:
+def sadik(
+    step: Step,
+    nodes: Cluster,
+    *arguments: str,
+    before: Callable[..., None] | None = None,
+    balancer: Callable[[], str] | None = None,
+) -> Ran:
     """Run the program, which asks n1 first.
 
     Args:
         before: Is called with node, method and target before each request.
+        balancer: Picks the node for each request. The program then reaches no other address.
     """
     requests: SimpleQueue[Any] = SimpleQueue()
 
     def exchange(
         remote: Remote, method: str, target: str, headers: Any, body: Any, timeout_s: Any
     ) -> HttpReply:
+        if balancer and remote.address.host != "balancer":
+            raise remote._failure("UNREACHABLE", "cannot be reached", None)
         future: Future[HttpReply] = Future()
-        requests.put((future, remote.address.host, method, target, headers, body))
+        node = balancer() if balancer else remote.address.host
+        requests.put((future, node, method, target, {**remote._headers, **headers}, body))
         answer = future.result()
         if answer.status >= 400:
             raise remote._problem(answer.status, answer.body, method)
@@ -53,7 +63,7 @@ def sadik(step: Step, nodes: Cluster, *arguments: str, before: Callable[..., Non
         redirect_stderr(err),
         ThreadPoolExecutor(1) as pool,
     ):
-        program = pool.submit(main, ["--node", "n1:80", *arguments])
+        program = pool.submit(main, ["--node", "balancer:80" if balancer else "n1:80", *arguments])
         program.add_done_callback(lambda _: requests.put(None))
         while (request := requests.get()) is not None:
             future, *asked = request
@@ -72,7 +82,7 @@ async def _in_this_thread(function: Callable[..., Any], *arguments: Any, **named
 
 async def _answer(nodes: Cluster, name: str, method: str, target: str, headers: Any, body: Any) -> HttpReply:
     await nodes.pass_s(_WAY_S)
-    answer = await ask(nodes, name, method, target, {"Accept": "application/json", **headers}, body)
+    answer = await ask(nodes, name, method, target, headers, body)
     if target != "/v1/members":
         return HttpReply(answer.status, answer.headers, answer.body)
     # These nodes have no HTTP ports.

@@ -14,11 +14,13 @@ from unittest import mock
 
 import pytest
 
+from sadik.api.backups import backups_of
 from sadik.api.overview.overview import OverviewService
 from sadik.comms.connection import PeerConnection
 from sadik.comms.messages import REPLY, Kind, encode
 from sadik.errors import SadikError
 from sadik.features.access.quotas import Quotas, UsageMessage
+from sadik.features.backups.relay import BeginRestore
 from sadik.ids import NodeId
 from sadik.kernels import frames
 from sadik.members.bootstrap import JoinRequest
@@ -83,6 +85,10 @@ class Talk:
             name: OverviewService(life.node, clock=life.clock, requests=lambda: (), disk=lambda: None)
             for name, life in one.lives.items()
         }
+        self._backups = {
+            name: backups_of(life.node, life.server, life.files, life.node.entropy, life.worker)
+            for name, life in one.lives.items()
+        }
         for name, life in one.lives.items():
             assert life.server is not None
             life.server.pubsub.connect(life.node.peers)
@@ -113,6 +119,7 @@ class Talk:
                 await coordinator.bucket_changes.flush([BUCKET])
             case 3:
                 await administration.moves()
+                await self._backups[name].relay.run("n4", BeginRestore("another", 1))
             case 4:
                 await self._overviews[name].document()
             case 5:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 import msgspec
 from aiohttp import web
 
-from sadik.api.http.bodies import decode_document
-from sadik.api.http.operator_routes import RequestBody
+from sadik.api.http.operator_routes import RequestBody, decode
 from sadik.api.http.paths import Route, Target, parse_query
 from sadik.api.http.problems import ProblemError
 from sadik.errors import InvalidRequest
+from sadik.features.backups import relay
 
 if TYPE_CHECKING:
     from sadik.api.http.lines import Lines
@@ -43,6 +43,7 @@ class Backups(NamedTuple):
     restoring: RestoreService
     lines: Lines
     siblings: LocalProcesses
+    relay: relay.BackupRelay
 
 
 class CheckpointOrder(RequestBody, frozen=True):
@@ -50,7 +51,8 @@ class CheckpointOrder(RequestBody, frozen=True):
 
     Attributes:
         of: ``log`` for the node's data, or ``hints``.
-        process: Name of the process that is asked. A node with several processes needs it.
+        process: Name of the member that is asked, to which the request is relayed. A node with several
+            processes needs it.
         checkpoint: Name of a checkpoint that was pending. The node then waits for this one, and makes none.
     """
 
@@ -71,44 +73,43 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
     if target.route is Route.LINES:
         return await _lines(backups.lines, target, method, body)
     if target.route is Route.RESTORE:
-        return _document(await _restore(backups.restoring, target, body))
+        return await _restore(backups, target, body)
     if method == "POST":
-        _query(target)
-        order = decode_document(body or b"{}", CheckpointOrder, "this is not what is taken here")
-        if order.checkpoint:
-            return _document(await backups.checkpoints.wait(order.checkpoint))
-        _check_process(backups.siblings, order.process)
-        return _document(await backups.checkpoints.begin(order.of))
+        return _json(await _checkpoint(backups, target, body))
     if method == "DELETE":
-        backups.checkpoints.release(_query(target, "checkpoint")["checkpoint"])
+        given = _query(target, "checkpoint", optional="process")
+        await backups.relay.run(given["process"], relay.ReleaseCheckpoint(given["checkpoint"]))
         return web.Response(status=204)
-    given = _query(target, "checkpoint", "file", "offset")
-    offset = _number(given["offset"], "offset")
-    piece = await backups.checkpoints.read(given["checkpoint"], given["file"], offset)
+    given = _query(target, "checkpoint", "file", "offset", optional="process")
+    step = relay.ReadCheckpoint(given["checkpoint"], given["file"], _number(given["offset"], "offset"))
+    piece = await backups.relay.run(given["process"], step)
     return web.Response(body=piece, headers={"Content-Type": _BYTES})
 
 
-async def _restore(restoring: RestoreService, target: Target, body: bytes) -> Mapping[str, object]:
-    given = dict(parse_query(target.query))
-    if given == {"exact": "1"}:
-        return await restoring.write_exact(body)
-    if given.keys() - {"cluster_id", "made_ms"}:
-        raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")
-    made_ms = _number(given.get("made_ms", "0"), "made_ms")
-    if given and not body:
-        return await restoring.begin(given.get("cluster_id", ""), made_ms)
-    return await restoring.merge(body, given.get("cluster_id", ""), made_ms)
-
-
-def _check_process(siblings: LocalProcesses, named: str) -> None:
-    """Refuse a checkpoint request that names another process, or no process of a node with several."""
-    if named and named != siblings.me:
-        raise InvalidRequest(f"this is process {siblings.me}, not {named[:64]}: ask each at its own address")
-    if not named and siblings.names():
+async def _checkpoint(backups: Backups, target: Target, body: bytes) -> bytes:
+    _query(target)
+    order = decode(body, CheckpointOrder)
+    if order.checkpoint:
+        return await backups.relay.run(order.process, relay.AwaitCheckpoint(order.checkpoint))
+    if not order.process and backups.siblings.names():
         raise InvalidRequest(
             "this node has several processes, and each has its own logs: name the process, or use the "
             "`sadik backup` of this version"
         )
+    return await backups.relay.run(order.process, relay.MakeCheckpoint(order.of))
+
+
+async def _restore(backups: Backups, target: Target, body: bytes) -> web.Response:
+    given = dict(parse_query(target.query))
+    if given == {"exact": "1"}:
+        return _document(await backups.restoring.write_exact(body))
+    process = "" if body else given.pop("process", "")
+    if given.keys() - {"cluster_id", "made_ms"}:
+        raise InvalidRequest(f"{target.route.template} takes exact=1, or cluster_id and made_ms")
+    cluster_id, made_ms = given.get("cluster_id", ""), _number(given.get("made_ms", "0"), "made_ms")
+    if given and not body:
+        return _json(await backups.relay.run(process, relay.BeginRestore(cluster_id, made_ms)))
+    return _document(await backups.restoring.merge(body, cluster_id, made_ms))
 
 
 async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.Response:
@@ -139,10 +140,11 @@ def check_type(request: web.BaseRequest, route: Route) -> None:
         raise ProblemError(415, "ERR", detail, close=request.can_read_body)
 
 
-def _query(target: Target, *names: str) -> dict[str, str]:
-    """Parse the query, which must have exactly the parameters ``names``."""
-    given = dict(parse_query(target.query))
-    if set(given) != set(names):
+def _query(target: Target, *names: str, optional: str = "") -> dict[str, str]:
+    """Parse the query, which must have the parameters ``names``. The ``optional`` one is empty by default."""
+    defaults = {optional: ""} if optional else {}
+    given = defaults | dict(parse_query(target.query))
+    if set(given) != {*names, *defaults}:
         raise InvalidRequest(f"{target.route.template} takes {', '.join(names) or 'no parameters'} here")
     return given
 
@@ -154,4 +156,8 @@ def _number(text: str, name: str) -> int:
 
 
 def _document(document: Mapping[str, object]) -> web.Response:
-    return web.Response(body=msgspec.json.encode(document), headers={"Content-Type": _JSON})
+    return _json(msgspec.json.encode(document))
+
+
+def _json(body: bytes) -> web.Response:
+    return web.Response(body=body, headers={"Content-Type": _JSON})

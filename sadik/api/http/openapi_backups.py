@@ -18,12 +18,17 @@ _ERRORS: Final = ("400", "401", "404", "405", "500", "503")
 def paths() -> Json:
     """The OpenAPI paths of the backup routes."""
     checkpoint = _query("checkpoint", "As the POST has named it.", _TEXT)
+    process = {
+        **_query("process", "The member to which the request is relayed; by default none.", _TEXT),
+        "required": False,
+    }
     read: Json = {
         "summary": "Read a file of a checkpoint",
         "parameters": [
             checkpoint,
             _query("file", "Its name in the data directory.", _TEXT),
             _query("offset", "Where the piece begins.", {"type": "integer", "minimum": 0}),
+            process,
         ],
         "responses": {
             "200": {
@@ -47,7 +52,7 @@ def paths() -> Json:
             "delete": {
                 "operationId": "releaseCheckpoint",
                 "summary": "Let go of the files",
-                "parameters": [checkpoint],
+                "parameters": [checkpoint, process],
                 "responses": {"204": {"description": "Done, or done before."}, **problems(*_ERRORS)},
             },
         },
@@ -67,6 +72,7 @@ def paths() -> Json:
                             {"type": "string"},
                         ),
                         _query("made_ms", "The Unix time of the backup.", _INTEGER),
+                        _query("process", "Without a body, the member that is asked.", _TEXT),
                     )
                 ],
                 "requestBody": {"content": {_BYTES: {"schema": {}}}},

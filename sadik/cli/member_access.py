@@ -1,0 +1,78 @@
+"""Finds the way to each member for a backup or a restore.
+
+The members' own addresses are used if all of them lead to the right nodes, because that spreads the load and
+works with older nodes. Otherwise, as from outside of Kubernetes, all requests go to ``--node``, and name the
+member that they are meant for (``features/backups/relay.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from sadik.cli.remote import Remote, RemoteError
+from sadik.cli.session import CliSession
+from sadik.features.processes.whole_nodes import Parts
+from sadik.ids import node_of
+
+
+@dataclass(frozen=True, slots=True)
+class MemberAccess:
+    """The remotes by which the live members are reached.
+
+    Attributes:
+        remotes: The remote for each member, by name.
+        obstacle: The reason why the members' own addresses are not used; empty if they are.
+        is_relayed: A request may arrive at another member than the one that it is meant for.
+    """
+
+    remotes: dict[str, Remote]
+    obstacle: str = ""
+    is_relayed: bool = False
+
+    def relayed(self, member: str) -> dict[str, str]:
+        """The parameters that bring a request to a member."""
+        return {"process": member} if self.is_relayed else {}
+
+    def entrances(self) -> list[Remote]:
+        """A remote for each address, for requests that any node can serve."""
+        found = {address: one for one in self.remotes.values() for address in (one.address, *one.others)}
+        return [remote.at(address) for address, remote in found.items()]
+
+    @contextmanager
+    def explaining_errors(self) -> Iterator[None]:
+        """Explain the refusal of a relayed request, which comes from an older node."""
+        try:
+            yield
+        except RemoteError as error:
+            if not self.is_relayed or error.status != HTTPStatus.BAD_REQUEST:
+                raise
+            detail = (
+                f"{error.document['detail']}. Upgrade all nodes to back them up through one address, which "
+                f"is needed because {self.obstacle}"
+            )
+            raise RemoteError({**error.document, "detail": detail}, error.status) from None
+
+
+def access_to(session: CliSession, members: Parts, cluster_id: str) -> MemberAccess:
+    """Try the addresses of some nodes or processes, up to the first one that fails."""
+    try:
+        remotes = session.everybody(members)
+        obstacle = next(filter(None, (_mistaken(*one, cluster_id) for one in remotes.items())), "")
+    except RemoteError as error:
+        obstacle = str(error)
+    if not obstacle:
+        return MemberAccess(remotes)
+    # A node has no link to a member that it suspects.
+    alive = [member["node"] for member in members if member["state"] == "alive"]
+    return MemberAccess(dict.fromkeys(alive, session.remote), obstacle, is_relayed=len(members) > 1)
+
+
+def _mistaken(member: str, remote: Remote, cluster_id: str) -> str:
+    """Describe an address at which another node answers, as a forwarded port may. Raises RemoteError."""
+    status = remote.get("/v1/status")
+    if (status.get("cluster_id"), node_of(status.get("node", member))) == (cluster_id, node_of(member)):
+        return ""
+    return f"{remote.address} is not the address of {member} here"
