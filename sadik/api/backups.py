@@ -12,6 +12,7 @@ from sadik.env.entropy import Entropy
 from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.features.backups.checkpoints import Checkpoints, NodeLog
+from sadik.features.backups.newer_keys import NewerKeys
 from sadik.features.backups.relay import BackupRelay
 from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
@@ -41,6 +42,7 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         writing=node.pauses.writing,
         exact=node.exact_records,
         proofs=node.proofs,
+        newer=NewerKeys(node.store, node.peers),
         cluster_id=node.identity.cluster_id,
     )
     limit = node.config.limits.value_bytes_max

@@ -24,6 +24,7 @@ from sadik.cli.backup import BackupDirectory, note_reading, reporting_errors
 from sadik.cli.buckets import CONVERSION_S
 from sadik.cli.member_access import access_to
 from sadik.cli.remote import Document, Remote, RemoteError
+from sadik.cli.restore_counts import RestoreCounts
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
@@ -40,7 +41,6 @@ _PATIENCE_S: Final = 60.0
 """A packet that no node accepts is retried for this time. A node restarts in less."""
 _PAUSE_S: Final = 0.5
 _POLL_S: Final = 0.1
-_REASONS_SHOWN: Final = 8
 _WITHOUT_ORIGIN: Final = "no parameters"
 """The error text of a node that does not know the origin query. It forgets deletes by age only."""
 _JSON: Final = {"Content-Type": "application/json"}
@@ -57,23 +57,14 @@ class RestoreRun:
     Attributes:
         origin: The cluster and the time of the backup, as a query. Without it the cluster takes all records.
         relayed: The parameters by which the first remote reaches each node, if the nodes have no remotes.
-        sets: Keys and elements that the cluster has got.
-        outdated: Records that the cluster has left out, because it has them or has deleted them.
-        hidden: Records whose bucket was flushed after they were written.
-        kept: Keys of exact buckets that the cluster has with another value.
-        refused: Records that it has not taken, for ``reasons``.
+        counts: The sums of the nodes' answers.
         failure: The error that has ended the run.
     """
 
     remotes: list[Remote]
     origin: dict[str, object] | None = None
     relayed: Sequence[dict[str, str]] = ()
-    sets: int = 0
-    outdated: int = 0
-    hidden: int = 0
-    kept: int = 0
-    refused: int = 0
-    reasons: list[str] = field(default_factory=list)
+    counts: RestoreCounts = field(default_factory=RestoreCounts)
     failure: RemoteError | None = None
 
     def warnings(self, buckets: BucketRegistry) -> list[str]:
@@ -103,11 +94,14 @@ class RestoreRun:
         ]
         return list(dict.fromkeys(found))
 
-    async def send(self, packets: Packets, shown: Any, *, is_exact: bool = False) -> None:
+    async def send(
+        self, packets: Packets, shown: Any, *, is_exact: bool = False, is_hinted: bool = False
+    ) -> None:
         """Send packets to all nodes in turn, some at once. Raises RemoteError.
 
         Args:
             is_exact: The packets are of exact buckets. Each waits for the one before it.
+            is_hinted: The packets are of hints, which mostly repeat keys of the data.
         """
         queue = asyncio.Semaphore(1 if is_exact else _PACKETS_PER_NODE * len(self.remotes))
         query: dict[str, object] | None = {"exact": 1} if is_exact else self.origin
@@ -118,12 +112,14 @@ class RestoreRun:
                 if self.failure is not None:
                     break
                 shown()
-                task = group.create_task(self._send_one(packet, next(turns), query))
+                task = group.create_task(self._send_one(packet, next(turns), query, is_hinted))
                 task.add_done_callback(lambda task: queue.release())
         if self.failure is not None:
             raise self.failure
 
-    async def _send_one(self, packet: bytes, first: int, query: dict[str, object] | None) -> None:
+    async def _send_one(
+        self, packet: bytes, first: int, query: dict[str, object] | None, is_hinted: bool
+    ) -> None:
         """Send a packet until a node accepts it. A retry is safe, because merging is idempotent."""
         clock = SystemClock()
         began_ns, turn = clock.monotonic_ns(), first
@@ -133,7 +129,7 @@ class RestoreRun:
                 answer = await asyncio.to_thread(
                     remote.ask, "POST", "/v1/restore", query=query, headers=_BYTES, body=packet
                 )
-                self._count(remote.parsed(answer))
+                self.counts.add(remote.parsed(answer), is_hinted=is_hinted)
                 return
             except RemoteError as error:
                 if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
@@ -145,14 +141,6 @@ class RestoreRun:
                     return
             turn += 1
             await asyncio.sleep(_PAUSE_S)
-
-    def _count(self, document: Document) -> None:
-        self.sets += document["keys"]
-        self.hidden += document["hidden"]
-        self.refused += document["refused"]
-        self.outdated += document.get("outdated", 0)
-        self.kept += document.get("kept", 0)
-        self.reasons = list(dict.fromkeys([*self.reasons, *document["reasons"]]))[:_REASONS_SHOWN]
 
 
 @click.command(cls=RemoteCommand, short_help="Merge a backup into the cluster.")
@@ -172,7 +160,7 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
 
     Newer data is kept, and keys deleted or flushed after the backup stay deleted. A strongly consistent
     bucket keeps its existing keys and receives all others, including deleted ones. The command warns you
-    first whenever deleted keys may reappear.
+    first whenever deleted keys may reappear. To undo a flush or other mistakes, use `sadik import DIR`.
 
     A restore is safe to repeat. It exits with 1 if the backup is corrupt or any data was rejected, but still
     merges all readable data.
@@ -211,67 +199,53 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
         for name in [one for one in converted if not merged.buckets.get(one).is_exact]:
             warnings.append(_deletes_come_back(name))
             session.note(warnings[-1], "yellow")
-        packets, pieces = packets_for(merged, hints, converted)
+        packets, hinted, pieces = packets_for(merged, hints, converted)
         columns = [TextColumn("restoring"), BarColumn(), TaskProgressColumn(), TimeRemainingColumn()]
         console = people(stderr=True)
         hidden = session.as_json or not console.is_terminal
         with Progress(*columns, console=console, transient=True, disable=hidden) as progress:
             task = progress.add_task("", total=1.0)
             asyncio.run(run.send(packets, lambda: progress.update(task, completed=merged.position)))
+            asyncio.run(run.send(hinted, lambda: None, is_hinted=True))
             asyncio.run(
                 run.send(pieces, lambda: progress.update(task, completed=exact.position), is_exact=True)
             )
     gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
-        "records": run.sets,
-        "outdated": run.outdated,
-        "hidden": run.hidden,
-        "kept": run.kept,
-        "refused": run.refused,
-        "reasons": run.reasons,
+        **run.counts.document(),
         "unreadable": unreadable,
         "gaps": gaps,
         "warnings": warnings,
         "damages": [damage._asdict() for damage in damages],
     }
-    session.show(document, f"{counted(run.sets - run.outdated, 'record')} merged")
-    if run.outdated:
-        what = counted(run.outdated, "old record")
-        session.note(
-            f"{what} left out: the cluster has them, or has deleted them. If it has lost them, use --all",
-            "yellow",
-        )
-    if run.hidden:
-        what = counted(run.hidden, "record")
-        session.note(f"{what} stay hidden: their bucket was flushed after they were written", "yellow")
-    if run.kept:
-        what = counted(run.kept, "key")
-        session.note(f"exact buckets keep their own values of {what}", "yellow")
+    session.show(document, run.counts.summary())
+    for text in run.counts.left_out(directory):
+        session.note(text, "yellow")
     for gap in gaps:
         session.note(gap, "red")
     if unreadable:
         what = counted(unreadable, "key")
         session.note(f"{what} cannot be read from any copy of the backup", "red")
-    for reason in run.reasons:
+    for reason in run.counts.reasons:
         session.note(reason, "red")
-    if run.refused:
-        session.note(f"{counted(run.refused, 'record')} refused", "red")
+    if run.counts.refused:
+        session.note(f"{counted(run.counts.refused, 'record')} refused", "red")
     if damages:
         session.note("the backup is damaged: data that no other node's copy has is missing", "red")
-    return 1 if run.refused or damages or gaps else 0
+    return 1 if run.counts.refused or damages or gaps else 0
 
 
-def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> tuple[Packets, Packets]:
-    """The packets for plain buckets, and those for exact ones. ``converted`` buckets get the other form."""
+def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> tuple[Packets, ...]:
+    """The packets of plain buckets, of hints, and of exact ones. ``converted`` buckets get the other form."""
     now_plain, now_ms = (
         [name for name in converted if merged.buckets.get(name).is_exact],
         SystemClock().wall_ms(),
     )
     now_exact = [merged.as_exact(name, now_ms) for name in converted if name not in now_plain]
     hinted = [hinted_packets(engine, merged) for engine in hints]
-    plain = chain(merged.packets(), *hinted, *map(merged.exact.plain_packets, now_plain))
-    return plain, chain(merged.exact.packets(now_plain), *now_exact)
+    plain = chain(merged.packets(), *map(merged.exact.plain_packets, now_plain))
+    return plain, chain(*hinted), chain(merged.exact.packets(now_plain), *now_exact)
 
 
 def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: str) -> list[bytes]:

@@ -40,7 +40,7 @@ class FakeRestoring:
         self._fail()
         if packet != b"packet":
             raise InvalidRequest("this is no packet of version sets")
-        return {"keys": 1, "hidden": 0, "refused": 0, "reasons": []}
+        return {"keys": 1, "live": 1, "hidden": 0, "refused": 0, "reasons": []}
 
 
 class FakeLines:

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 from sadik.api.backups import backups_of
 from sadik.api.http.backup_routes import Backups
@@ -57,6 +58,7 @@ def restoring_at(one: Cluster, name: str) -> RestoreService:
         pace=Pace(node.admission),
         exact=node.exact_records,
         proofs=node.proofs,
+        newer=Mock(count=AsyncMock(return_value=0)),
         cluster_id=node.identity.cluster_id,
         writing=node.pauses.writing,
     )

@@ -20,6 +20,7 @@ from sadik.comms.connection import PeerConnection
 from sadik.comms.messages import REPLY, Kind, encode
 from sadik.errors import SadikError
 from sadik.features.access.quotas import Quotas, UsageMessage
+from sadik.features.backups.newer_keys import BackedUpKeys
 from sadik.features.backups.relay import BeginRestore
 from sadik.ids import NodeId
 from sadik.kernels import frames
@@ -120,6 +121,7 @@ class Talk:
             case 3:
                 await administration.moves()
                 await self._backups[name].relay.run("n4", BeginRestore("another", 1))
+                await node.peers.call("n4", Kind.NEWER, encode(BackedUpKeys(bytes(16), [1])), timeout_ms=500)
             case 4:
                 await self._overviews[name].document()
             case 5:

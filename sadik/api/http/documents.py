@@ -351,7 +351,11 @@ class Restored(TypedDict):
     """Outcome of the merge of version sets.
 
     Attributes:
-        hidden: Keys whose bucket was flushed after they were written.
+        keys: All records of the request: keys, elements of collections, and tombstones.
+        live: Keys that have their values of the backup now. Deleted and expired keys do not count.
+        newer: Keys that have a later value or delete.
+        hidden: Records that were left out, because their bucket was flushed after they were written.
+        flushed: The first of these buckets.
         kept: Keys that an exact bucket keeps with another value.
         outdated: Keys that were left out, because the cluster has them or has deleted them.
         warnings: For a request without a body, the reasons why deleted keys may come back.
@@ -359,7 +363,10 @@ class Restored(TypedDict):
     """
 
     keys: int
+    live: int
+    newer: NotRequired[int]
     hidden: int
+    flushed: NotRequired[list[str]]
     is_first: NotRequired[bool]
     warnings: NotRequired[list[str]]
     outdated: NotRequired[int]

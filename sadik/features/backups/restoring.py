@@ -2,7 +2,8 @@
 
 The keys are placed anew: this cluster may have other nodes, another layout, another hash and other buckets'
 properties than the one that was backed up. Merging is idempotent, so a restore may be repeated. Old records
-of this cluster's own backups stay out, because their deletes may be forgotten.
+of this cluster's own backups stay out, because their deletes may be forgotten. So do records from before a
+flush: nobody could read them, but the engine would count them.
 
 The keys of an exact bucket go to the owners of their partitions instead (``consistent/restoring.py``). Each
 packet must have the form that its bucket has here.
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from itertools import cycle
 from typing import Any, Final
 
@@ -21,18 +22,20 @@ from numpy.typing import NDArray
 
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
-from sadik.errors import InvalidRequest, ProtocolError, Unavailable
+from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, Unavailable
+from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
 from sadik.features.consistent.records import ExactRecords
-from sadik.features.consistent.restoring import Piece, pieces_of
+from sadik.features.consistent.restoring import Piece, marked, pieces_of
+from sadik.features.conversions.exact_form import above
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets, replica, versions
+from sadik.kernels import digest, packets, replica, typed, versions
 from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data import pages
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
-from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
+from sadik.node.data.items import EXCHANGE, Item, has_value, hash_names, key_bytes
 from sadik.node.data.store import Store
 from sadik.node.pace import Pace
 from sadik.node.purging.participant import ProofParticipant
@@ -77,6 +80,7 @@ class RestoreService:
         pace: Pace,
         exact: ExactRecords,
         proofs: ProofParticipant,
+        newer: NewerKeys,
         cluster_id: str,
         writing: Callable[[Collection[bytes]], AbstractContextManager[None]],
     ) -> None:
@@ -89,6 +93,7 @@ class RestoreService:
         self._pace = pace
         self._exact = exact
         self._proofs = proofs
+        self._newer = newer
         self._cluster_id = cluster_id
 
     async def begin(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
@@ -113,7 +118,7 @@ class RestoreService:
                 f"all replicas of some keys have lost data since the backup ({', '.join(lost)}), so keys "
                 "that were deleted since may come back"
             )
-        return _document({}, hidden=0, refused=0, reasons=[]) | {"warnings": warnings, "is_first": is_first}
+        return _document(0, live=0, refused=0, reasons=[]) | {"warnings": warnings, "is_first": is_first}
 
     async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
         """Merge a packet of version sets (``packets``) where they belong.
@@ -121,9 +126,7 @@ class RestoreService:
         Args:
             cluster_id, made_ms: The cluster and the time of the backup.
         Returns:
-            How many ``keys`` came; how many are ``hidden``, because their bucket was flushed later; how many
-            were ``refused``, with the first ``reasons``. For a backup of this cluster also how many are
-            ``outdated``, and were left out.
+            The document ``Restored`` (``api/http/documents.py``).
         Raises:
             InvalidRequest: This is no such packet.
             Unavailable: Too few replicas can be reached. The call may be repeated.
@@ -136,18 +139,27 @@ class RestoreService:
         with self._writing(buckets):
             is_outdated = await self._proofs.outdated_since(made_ms)
             began_ns = self._store.clock.monotonic_ns() - decoding_ns
-            if cluster_id != self._cluster_id:
-                return await self._merge(batch, buckets, began_ns, len(packet))
-            wanted = {
-                name: [i for i in some if not is_outdated(_item(batch, i))] for name, some in buckets.items()
-            }
-            document = await self._merge(batch, wanted, began_ns, len(packet))
-            return document | {"keys": batch.count, "outdated": batch.count - document["keys"]}
+            wanted = {name: self._after_flush(batch, name, some) for name, some in buckets.items()}
+            left_out: dict[str, Any] = {"hidden": batch.count - _count(wanted)}
+            if flushed := [name for name, some in wanted.items() if len(some) < len(buckets[name])]:
+                left_out["flushed"] = [name.decode(errors="replace") for name in flushed[:REASONS_KEPT]]
+            if cluster_id == self._cluster_id:
+                wanted = {
+                    name: [i for i in some if not is_outdated(_item(batch, i))]
+                    for name, some in wanted.items()
+                }
+                left_out["outdated"] = batch.count - left_out["hidden"] - _count(wanted)
+            return await self._merge(batch, wanted, began_ns, len(packet)) | left_out
+
+    def _after_flush(self, batch: columns.Batch, name: bytes, numbers: list[int]) -> list[int]:
+        """The records of a bucket that its last flush does not hide."""
+        floor = self._store.buckets.get(name).floor
+        return [i for i in numbers if not _is_flushed(batch.payload(i), floor)] if floor else numbers
 
     async def _merge(
         self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
     ) -> dict[str, Any]:
-        hidden = mismatched = 0
+        mismatched, live, now_ms = 0, set[int](), self._store.clock.wall_ms()
         reasons: list[str] = []
         shares: dict[NodeId, array[int]] = {}
         for name, numbers in buckets.items():
@@ -158,8 +170,7 @@ class RestoreService:
                 continue
             for node, index in self._shares(batch, np.array(numbers, np.int32), bucket) if numbers else ():
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
-            if bucket.floor:
-                hidden += sum(versions.stamp_max(batch.payload(i)) <= bucket.floor for i in numbers)
+            live.update(i for i in numbers if _is_live_key(batch.name(i), batch.payload(i), now_ms))
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         stored = [
             self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
@@ -169,9 +180,26 @@ class RestoreService:
             # One status stands for all sets of a packet that the node cannot read.
             for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
                 if status > replica.KNOWN:
+                    live.discard(i)
                     refused.setdefault(batch.name(i), f"node {node} {_REFUSALS.get(status, 'refuses it')}")
         reasons += [f"{_shown_key(name)}: {reason}" for name, reason in refused.items()]
-        return _document(buckets, hidden=hidden, refused=mismatched + len(refused), reasons=reasons)
+        newer = await self._count_newer(batch, live, shares)
+        document = _document(
+            batch.count, live=len(live) - newer, refused=mismatched + len(refused), reasons=reasons
+        )
+        return document | ({"newer": newer} if newer else {})
+
+    async def _count_newer(
+        self, batch: columns.Batch, live: set[int], shares: dict[NodeId, array[int]]
+    ) -> int:
+        """Ask one replica of each key whether it has a later version. This node is preferred."""
+        asked, left = {}, live.copy()
+        for node in sorted(shares, key=self._me.__ne__):
+            if numbers := sorted(left.intersection(shares[node])):
+                left.difference_update(numbers)
+                stamps = [versions.stamp_max(batch.payload(i)) for i in numbers]
+                asked[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
+        return await self._newer.count(asked)
 
     async def _save(self, node: NodeId, packet: bytes) -> bytes:
         """Have a replica merge a page. Returns the status of each set, or none if it has taken all."""
@@ -203,7 +231,8 @@ class RestoreService:
         self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
     ) -> dict[str, Any]:
         view = self._view()
-        kept = refused = 0
+        kept = refused = live = 0
+        now_ms = self._store.clock.wall_ms()
         reasons: list[str] = []
         shares: dict[tuple[bytes, int], list[Piece]] = {}
         for name, numbers in buckets.items():
@@ -213,12 +242,17 @@ class RestoreService:
                 continue
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
+                _, key, stored = piece.key
+                # A large collection counts with its last piece.
+                is_last = not piece.elements or marked(stored, is_unfinished=False) == stored
+                live += is_last and _is_live_key(key, stored, now_ms)
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         places = list(shares)
         for first in range(0, len(places), _AT_ONCE):
             asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]
             kept += sum(await wait_all(asked))
-        return _document(buckets, hidden=0, refused=refused, reasons=reasons) | {"kept": kept}
+        document = _document(batch.count, live=max(0, live - kept), refused=refused, reasons=reasons)
+        return document | {"kept": kept}
 
     def _decode(self, packet: bytes) -> tuple[columns.Batch, ByBucket]:
         """The records of each bucket, with the digests that this cluster's hash, tags and slots give them."""
@@ -267,9 +301,29 @@ def _item(batch: columns.Batch, i: int) -> Item:
     return batch.digest(i), batch.name(i), batch.payload(i)
 
 
-def _document(buckets: ByBucket, *, hidden: int, refused: int, reasons: list[str]) -> dict[str, Any]:
-    keys = sum(map(len, buckets.values()))
-    return {"keys": keys, "hidden": hidden, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
+def _count(buckets: ByBucket) -> int:
+    return sum(map(len, buckets.values()))
+
+
+def _is_flushed(stored: bytes, floor: int) -> bool:
+    """Whether a flush hides all values of a version set. The replicas refuse an invalid one."""
+    with suppress(CorruptRecord):
+        return not (versions.is_lasting_value(stored, floor) or above(stored, floor))
+    return False
+
+
+def _is_live_key(name: bytes, stored: bytes, now_ms: int) -> bool:
+    """Whether a record is a key with a value, and no element, tombstone or expired key."""
+    try:
+        return key_bytes(name) == len(name) and (
+            versions.is_lasting_value(stored, 0) or has_value(typed.look(stored, 0, now_ms))
+        )
+    except CorruptRecord:
+        return False
+
+
+def _document(records: int, *, live: int, refused: int, reasons: list[str]) -> dict[str, Any]:
+    return {"keys": records, "live": live, "hidden": 0, "refused": refused, "reasons": reasons[:REASONS_KEPT]}
 
 
 def _shown_bucket(name: bytes) -> str:

@@ -28,7 +28,7 @@ def test_restored_values_merge_with_what_is_there() -> None:
         sent = packet((b"newer", now_ms - 10_000), (b"older", now_ms + 100), (b"absent", now_ms - 10_000))
         for _ in range(2):
             done = await backups.restoring.merge(sent)
-            assert done == {"keys": 3, "hidden": 0, "refused": 0, "reasons": []}
+            assert done == {"keys": 3, "live": 2, "newer": 1, "hidden": 0, "refused": 0, "reasons": []}
         values = await world.server.run(b"0", [[b"MGET", b"newer", b"older", b"absent"]])
         assert values == [[b"here", b"restored", b"restored"]]
         await world.server.run(b"0", [[b"FLUSHDB"]])
