@@ -12,6 +12,7 @@ from sadik.env.entropy import Entropy
 from sadik.env.files import Files
 from sadik.env.worker import Worker
 from sadik.features.backups.checkpoints import Checkpoints, NodeLog
+from sadik.features.backups.config_restore import ConfigRestorer
 from sadik.features.backups.newer_keys import NewerKeys
 from sadik.features.backups.relay import BackupRelay
 from sadik.features.backups.restoring import RestoreService
@@ -56,4 +57,5 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         limit,
     )
     relay = BackupRelay(node.peers, node.members.present, checkpoints, restoring)
-    return Backups(checkpoints, restoring, lines, node.administration.processes, relay)
+    config = ConfigRestorer(node.users, node.settings, node.sync, has_secret=resp.logins.wanted)
+    return Backups(checkpoints, restoring, lines, node.administration.processes, relay, config)

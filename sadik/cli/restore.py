@@ -24,6 +24,7 @@ from sadik.cli.backup import BackupDirectory, note_reading, reporting_errors
 from sadik.cli.buckets import CONVERSION_S
 from sadik.cli.member_access import access_to
 from sadik.cli.remote import Document, Remote, RemoteError
+from sadik.cli.restore_config import config_lines, config_warnings, restore_config
 from sadik.cli.restore_counts import RestoreCounts
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
@@ -151,8 +152,16 @@ class RestoreRun:
     is_flag=True,
     help="Also merge old records that the cluster may have deleted. Deleted keys may reappear.",
 )
+@click.option(
+    "--users/--no-users",
+    "adds_users",
+    default=None,
+    help="Add the backup's users that the cluster has never had. Default: only if it has none of its own.",
+)
 @click.pass_obj
-def restore(session: CliSession, directory: str, takes_all: bool = False) -> int:
+def restore(
+    session: CliSession, directory: str, takes_all: bool = False, adds_users: bool | None = None
+) -> int:
     """Merge the backup in DIR into the running cluster.
 
     DIR can also be a stopped node's data directory. The cluster does not need the same nodes, or the same
@@ -161,6 +170,9 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
     Newer data is kept, and keys deleted or flushed after the backup stay deleted. A strongly consistent
     bucket keeps its existing keys and receives all others, including deleted ones. The command warns you
     first whenever deleted keys may reappear. To undo a flush or other mistakes, use `sadik import DIR`.
+
+    The cluster also gets the users, tokens and settings that it has never had. Existing ones are never
+    changed, and removed users stay removed.
 
     A restore is safe to repeat. It exits with 1 if the backup is corrupt or any data was rejected, but still
     merges all readable data.
@@ -210,17 +222,20 @@ def restore(session: CliSession, directory: str, takes_all: bool = False) -> int
             asyncio.run(
                 run.send(pieces, lambda: progress.update(task, completed=exact.position), is_exact=True)
             )
+        # Users come last, so that applications cannot log in to a half-restored cluster.
+        config = restore_config(session.remote, engines, adds_users)
     gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
         **run.counts.document(),
+        **config,
         "unreadable": unreadable,
         "gaps": gaps,
         "warnings": warnings,
         "damages": [damage._asdict() for damage in damages],
     }
-    session.show(document, run.counts.summary())
-    for text in run.counts.left_out(directory):
+    session.show(document, run.counts.summary(), *config_lines(config))
+    for text in (*run.counts.left_out(directory), *config_warnings(config)):
         session.note(text, "yellow")
     for gap in gaps:
         session.note(gap, "red")

@@ -5,7 +5,7 @@ The table is one value in the engine's system table. Of two values of a setting 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Final
 
 import msgspec
@@ -13,10 +13,11 @@ import msgspec
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.env.listeners import Listeners
-from sadik.errors import ProtocolError
+from sadik.errors import LimitReached, ProtocolError
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.node import Node
+from sadik.storage.engine import Engine
 
 _RECORD: Final = b"settings"
 _TIMEOUT_MS: Final = 1000
@@ -28,6 +29,21 @@ class SharedSettings(Packed, array_like=True, frozen=True):
     """The table on disk and between nodes. Each setting has the time of its change, and its value."""
 
     settings: dict[Name, tuple[Unsigned, _Value]]
+
+
+def stored_settings(engines: Iterable[Engine]) -> SharedSettings:
+    """The merged tables of some engines. Raises ``CorruptRecord``."""
+    settings: dict[str, tuple[int, str]] = {}
+    for value in (value for engine in engines for name, value in engine.system_items() if name == _RECORD):
+        with reading(ClusterSettings.name):
+            found = msgspec.msgpack.decode(value, type=SharedSettings).settings
+        settings |= {name: max(one, settings.get(name, one)) for name, one in found.items()}
+    return SharedSettings(settings)
+
+
+def decode_settings(data: bytes) -> dict[str, tuple[int, str]]:
+    """The table in a ``ClusterSettings.export``. Raises ``ProtocolError``."""
+    return decoded(data, SharedSettings).settings
 
 
 class ClusterSettings:
@@ -44,10 +60,7 @@ class ClusterSettings:
         self.summary = TableSummary()
         self._node, self._engine = node, node.engine
         self._settings: dict[str, tuple[int, str]] = {}
-        for name, value in self._engine.system_items():
-            if name == _RECORD:
-                with reading(self.name):
-                    self._keep(msgspec.msgpack.decode(value, type=SharedSettings).settings)
+        self._keep(stored_settings([self._engine]).settings)
         self._endpoint = Endpoint(
             node.peers,
             Kind.SETTINGS,
@@ -66,7 +79,19 @@ class ClusterSettings:
     async def change(self, name: str, value: str) -> None:
         """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
         changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
-        await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
+        await self._publish({name: (changed_ms, value)})
+
+    async def add_missing(self, values: Mapping[str, str]) -> list[str]:
+        """Set the settings that nobody has set, so that any change wins over them. Returns their names."""
+        missing = {name: (0, value) for name, value in values.items() if name not in self._settings}
+        if len(self._settings | missing) > _SETTINGS_MAX:
+            raise LimitReached(f"a cluster has at most {_SETTINGS_MAX} settings")
+        if missing:
+            await self._publish(missing)
+        return [*missing]
+
+    async def _publish(self, changes: dict[str, tuple[int, str]]) -> None:
+        await self._node.sync.secure(self._store(self._settings | changes))
         await self._endpoint.ask_all(self._node.members.linked(), self.export())
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
@@ -75,7 +100,7 @@ class ClusterSettings:
 
     def merge(self, data: bytes) -> bool:
         """Merge another node's export; True if it had news. Raises like ``SharedTable.merge``."""
-        theirs = decoded(data, SharedSettings).settings
+        theirs = decode_settings(data)
         news = {name: one for name, one in theirs.items() if one > self._settings.get(name, (-1, ""))}
         if len(self._settings | news) > _SETTINGS_MAX:
             raise ProtocolError(f"more than {_SETTINGS_MAX} settings")

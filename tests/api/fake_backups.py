@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 from sadik.api.http.backup_routes import Backups
 from sadik.errors import InvalidRequest
+from sadik.features.backups.config_restore import RestoredConfig
 from sadik.features.backups.relay import BackupRelay
 from tests.api.fake_administration import FakeAdministration
 
@@ -43,6 +44,15 @@ class FakeRestoring:
         return {"keys": 1, "live": 1, "hidden": 0, "refused": 0, "reasons": []}
 
 
+class FakeConfig:
+    def __init__(self, administration: FakeAdministration) -> None:
+        self._fail = administration._fail
+
+    async def restore(self, users: bytes, settings: bytes, adds_users: bool | None) -> dict[str, Any]:
+        self._fail()
+        return {name: ["one"] for name in RestoredConfig.__annotations__} | {"obstacle": ""}
+
+
 class FakeLines:
     def __init__(self, administration: FakeAdministration) -> None:
         self._fail = administration._fail
@@ -65,4 +75,5 @@ class FakeLines:
 def fake_backups(administration: FakeAdministration) -> Backups:
     checkpoints, restoring = FakeCheckpoints(administration), FakeRestoring(administration)
     relay = BackupRelay(Mock(node="n1"), lambda: {"n1"}, checkpoints, restoring)
-    return Backups(checkpoints, restoring, FakeLines(administration), administration.processes, relay)
+    lines, config = FakeLines(administration), FakeConfig(administration)
+    return Backups(checkpoints, restoring, lines, administration.processes, relay, config)

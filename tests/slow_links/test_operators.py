@@ -107,6 +107,9 @@ async def back_up_and_trace(ask: Operator) -> None:
     await ask(0, f"DELETE /v1/checkpoints?{query}")
     cluster_id = (await ask(0, "GET /v1/status")).document["cluster_id"]
     await ask(1, f"POST /v1/restore?cluster_id={cluster_id}&made_ms=1", b"", kind="octet-stream")
+    await ask(1, "POST /v1/checkpoints", {"of": "hints", "process": "n1"})
+    tables = {"users": msgspec.msgpack.encode([]), "settings": msgspec.msgpack.encode([{"name": [1, "x"]}])}
+    await ask(1, "POST /v1/restore/config", tables)
     trace = (await ask(0, "POST /v1/trace", {"salt": "0" * 32})).document["trace"]
     await ask(0, f"GET /v1/trace?trace={trace}&offset=0")
     await ask(0, f"DELETE /v1/trace?trace={trace}")

@@ -307,7 +307,10 @@ class Application:
             case route if route in backup_routes.ROUTES:
                 body = await self._backup_body(request, route, reservation)
                 self._charge_body(target, user, body)
-                return await backup_routes.answer(self._backups, target, request.method, body)
+                response = await backup_routes.answer(self._backups, target, request.method, body)
+                # The audit log gets the names of restored users, and not the hashes in the request.
+                reservation.document = cast(bytes, response.body) if route is Route.RESTORE_CONFIG else b""
+                return response
             case Route.TRACE:
                 body = await self._json_body(request, self._limits.document_bytes_max, reservation)
                 piece = trace_routes.answer(self._tracer, target, request.method, body)

@@ -1,6 +1,6 @@
 """Routes for ``sadik backup``, ``restore``, ``export`` and ``import``.
 
-They serve this node's files, merge version sets, and read and write keys as lines of JSON.
+They serve this node's files, restore version sets and users, and read and write keys as lines of JSON.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from sadik.features.backups import relay
 if TYPE_CHECKING:
     from sadik.api.http.lines import Lines
     from sadik.features.backups.checkpoints import Checkpoints
+    from sadik.features.backups.config_restore import ConfigRestorer
     from sadik.features.backups.restoring import RestoreService
     from sadik.features.processes.local_processes import LocalProcesses
 
-ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.LINES)
+ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.RESTORE_CONFIG, Route.LINES)
 CURSOR_HEADER: Final = "X-Sadik-Cursor"
 """The header with the cursor of the next page, if there is one."""
 ORDER_HEADER: Final = "X-Sadik-Order"
@@ -32,7 +33,12 @@ ORDER_HEADER: Final = "X-Sadik-Order"
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 _LINES: Final = "application/x-ndjson"
-_TYPES: Final = {Route.CHECKPOINTS: _JSON, Route.RESTORE: _BYTES, Route.LINES: _LINES}
+_TYPES: Final = {
+    Route.CHECKPOINTS: _JSON,
+    Route.RESTORE: _BYTES,
+    Route.RESTORE_CONFIG: _JSON,
+    Route.LINES: _LINES,
+}
 """The content type of each route's POST. Browsers send none of these across sites without a preflight."""
 
 
@@ -44,6 +50,7 @@ class Backups(NamedTuple):
     lines: Lines
     siblings: LocalProcesses
     relay: relay.BackupRelay
+    config: ConfigRestorer
 
 
 class CheckpointOrder(RequestBody, frozen=True):
@@ -61,6 +68,19 @@ class CheckpointOrder(RequestBody, frozen=True):
     checkpoint: str = ""
 
 
+class ConfigOrder(RequestBody, frozen=True):
+    """A request to add the users and cluster settings of a backup that the cluster has never had.
+
+    Attributes:
+        users, settings: The backup's table, as nodes send it to each other.
+        adds_users: By default, only a cluster without users of its own gets users.
+    """
+
+    users: bytes
+    settings: bytes
+    adds_users: bool | None = None
+
+
 async def answer(backups: Backups | None, target: Target, method: str, body: bytes) -> web.Response:
     """Answer a request for one of the routes.
 
@@ -74,6 +94,10 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
         return await _lines(backups.lines, target, method, body)
     if target.route is Route.RESTORE:
         return await _restore(backups, target, body)
+    if target.route is Route.RESTORE_CONFIG:
+        _query(target)
+        order = decode(body, ConfigOrder)
+        return _document(await backups.config.restore(order.users, order.settings, order.adds_users))
     if method == "POST":
         return _json(await _checkpoint(backups, target, body))
     if method == "DELETE":

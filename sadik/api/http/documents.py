@@ -11,6 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sadik.api.http.bodies import Siblings
 from sadik.api.http.typed_routes import Score
+from sadik.features.backups.config_restore import RestoredConfig
 from sadik.node.buckets.properties import SIBLINGS_CEILING, Policy
 from sadik.node.buckets.quorum_names import Quorum
 
@@ -442,6 +443,6 @@ DOCUMENTS: Final = (
     *(Siblings, Explanation, KeyPage, BucketList, BucketProperties),
     *(Counter, CounterChanged, Set, SetChanged, Hash, HashChanged, SortedSet, SortedSetChanged),
     *(List, ListChanged),
-    *(Users, Checkpoint, Restored, Imported, Facts, State, Problem),
+    *(Users, Checkpoint, Restored, RestoredConfig, Imported, Facts, State, Problem),
 )
 """The top-level documents. The schemas of nested types are found through them."""

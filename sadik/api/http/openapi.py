@@ -36,6 +36,7 @@ _REQUEST_BODIES: Final = (
     *(operator_routes.MovesOrder, operator_routes.WaitOrder, operator_routes.RepairOrder),
     operator_routes.LinksOrder,
     *(operator_routes.Nothing, user_routes.UserOrder, backup_routes.CheckpointOrder),
+    backup_routes.ConfigOrder,
     *(typed_routes.CounterChange, typed_routes.SetChange, typed_routes.HashChange),
     *(typed_routes.SortedSetChange, typed_routes.ListChange),
 )

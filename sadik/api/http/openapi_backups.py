@@ -79,6 +79,15 @@ def paths() -> Json:
                 "responses": responses("What was merged.", "Restored", *_ERRORS, "507", *BODY_ERRORS),
             }
         },
+        Route.RESTORE_CONFIG.template: {
+            "post": {
+                "operationId": "restoreConfig",
+                "summary": "Add the users and cluster settings of a backup",
+                "description": "Existing and removed users stay as they are, and so do existing settings.",
+                "requestBody": {"content": {JSON: {"schema": reference("ConfigOrder")}}},
+                "responses": responses("What was added.", "RestoredConfig", *_ERRORS, *BODY_ERRORS),
+            }
+        },
         Route.LINES.template: _lines(),
     }
 

@@ -62,6 +62,7 @@ class Route(Enum):
     LINKS = ("/v1/links", _OPERATE)
     CHECKPOINTS = ("/v1/checkpoints", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
     RESTORE = ("/v1/restore", _OPERATE)
+    RESTORE_CONFIG = ("/v1/restore/config", _OPERATE)
     TRACE = ("/v1/trace", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
     LINES = ("/v1/lines/{bucket}", _read(Right.READ) | {"POST": Right.WRITE})
     USERS = ("/v1/users", _read(Right.OPERATE) | _OPERATE)

@@ -81,6 +81,17 @@ def check_account(account: Account) -> None:
         check_limit(name, getattr(account, name) or None)
 
 
+def decode_accounts(data: bytes) -> list[Account]:
+    """The records in a ``UserRegistry.export``, including tombstones. Raises ``ProtocolError``."""
+    try:
+        accounts = _DECODER.decode(data)
+        for account in accounts:
+            check_account(account)
+    except (*DECODE_ERRORS, InvalidRequest) as error:
+        raise ProtocolError(f"not a list of users: {error}") from None
+    return accounts
+
+
 class UserRegistry:
     """All users of the cluster, as one node knows them.
 
@@ -109,6 +120,10 @@ class UserRegistry:
         """Return a user's record, or None if the user does not exist or was removed."""
         found = self._accounts.get(name)
         return None if found is None or found.removed else found
+
+    def knows(self, name: str) -> bool:
+        """Whether a user exists, or was removed."""
+        return name in self._accounts
 
     def accounts(self) -> list[Account]:
         """All users, by name."""
@@ -157,12 +172,7 @@ class UserRegistry:
             ProtocolError: Not an export, or more users than there can be; nothing is changed.
             StorageError: The engine refused a user. Earlier users stay merged, and the call may be repeated.
         """
-        try:
-            accounts = _DECODER.decode(data)
-            for account in accounts:
-                check_account(account)
-        except (*DECODE_ERRORS, InvalidRequest) as error:
-            raise ProtocolError(f"not a list of users: {error}") from None
+        accounts = decode_accounts(data)
         # Nodes that add users at the same time may exceed the limit together.
         if len(self._accounts.keys() | {one.name for one in accounts}) > 2 * USERS_MAX:
             raise ProtocolError(f"more than {2 * USERS_MAX} users")

@@ -80,7 +80,7 @@ TYPED = {
     Route.LIST: b'{"push_left": ["a"]}',
 }
 """The same for keys whose values have a type."""
-BACKUPS = (Route.CHECKPOINTS, Route.RESTORE, Route.LINES)
+BACKUPS = (Route.CHECKPOINTS, Route.RESTORE, Route.RESTORE_CONFIG, Route.LINES)
 CLUSTER = (
     Route.OVERVIEW,
     Route.HISTORY,
@@ -280,6 +280,7 @@ def backups() -> list[Case]:
         Case(Route.CHECKPOINTS, "DELETE", 204, "checkpoint=c"),
         Case(Route.LINES, "GET", 200),
         Case(Route.LINES, "HEAD", 200, "cursor=5"),
+        Case(Route.RESTORE_CONFIG, "POST", 200, headers=JSON, body=b'{"users": "", "settings": ""}'),
         Case(Route.RESTORE, "POST", 200, headers=bytes_, body=b"packet"),
         Case(Route.LINES, "POST", 200, headers={"Content-Type": "application/x-ndjson"}, body=b"{}"),
     ]

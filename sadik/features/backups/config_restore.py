@@ -1,0 +1,98 @@
+"""Restores the users and the cluster settings of a backup, without changing any that the cluster has.
+
+A cluster that has users of its own gets no further ones unless the operator asks, because they would gain
+access to its data. Users that equal the backup's do not count as its own, so an interrupted restore can
+continue.
+
+Restored records get the timestamp 0, so any change that this node has not heard of yet wins over them. The
+backup's tombstones are restored, too, so an older backup cannot bring their users back later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal, TypedDict
+
+from msgspec.structs import replace
+
+from sadik.errors import InvalidRequest, ProtocolError
+from sadik.features.access.users import Account, UserRegistry, decode_accounts
+from sadik.features.cluster_settings import ClusterSettings, decode_settings
+from sadik.storage.service import SyncService
+
+Obstacle = Literal["", "no secret", "own users", "declined"]
+
+
+class RestoredConfig(TypedDict):
+    """Outcome of the restore of users and settings, as lists of names.
+
+    Attributes:
+        users_kept: Users whose credentials, permissions or limits differ here, or removed in the backup.
+        users_removed: Users that were removed here, and stay removed.
+        users_left_out: Users that the cluster lacks and has not got, because of the ``obstacle``.
+        settings_kept: Settings that have another value here.
+    """
+
+    users_added: list[str]
+    users_kept: list[str]
+    users_removed: list[str]
+    users_left_out: list[str]
+    obstacle: Obstacle
+    settings_added: list[str]
+    settings_kept: list[str]
+
+
+class ConfigRestorer:
+    """Adds users and settings on one node. Gossip tells the others.
+
+    Args:
+        has_secret: Clients must log in. Without a secret, users can be neither used nor removed.
+    """
+
+    def __init__(
+        self, users: UserRegistry, settings: ClusterSettings, sync: SyncService, *, has_secret: bool
+    ) -> None:
+        self._users, self._settings, self._sync, self._has_secret = users, settings, sync, has_secret
+
+    async def restore(self, users: bytes, settings: bytes, adds_users: bool | None) -> RestoredConfig:
+        """Add the users and settings that the cluster has never had.
+
+        Args:
+            users, settings: The backup's tables, as gossip encodes them.
+            adds_users: None adds users only to a cluster that has none of its own.
+        Raises:
+            InvalidRequest: A table cannot be read. Nothing was changed.
+            LimitReached, StorageError: Not all records could be stored. The call may be repeated.
+        """
+        try:
+            saved = {one.name: replace(one, stamp=0) for one in decode_accounts(users)}
+            values = {name: value for name, (_, value) in decode_settings(settings).items()}
+        except ProtocolError as error:
+            raise InvalidRequest(str(error)) from None
+        own = [one.name for one in self._users.accounts() if replace(one, stamp=0) != saved.get(one.name)]
+        unknown = [one for one in saved.values() if not self._users.knows(one.name)]
+        known = [name for name in _live(saved.values()) if self._users.knows(name)]
+        removed = [name for name in known if self._users.account(name) is None]
+        obstacle = self._obstacle(adds_users, has_own=bool(own))
+        if unknown and not obstacle:
+            await self._sync.secure(max(map(self._users.put, unknown)))
+        return RestoredConfig(
+            users_added=[] if obstacle else _live(unknown),
+            users_kept=[name for name in own if name in saved],
+            users_removed=removed,
+            users_left_out=_live(unknown) if obstacle else [],
+            obstacle=obstacle,
+            settings_added=await self._settings.add_missing(values),
+            settings_kept=[name for name, value in values.items() if self._settings.get(name) != value],
+        )
+
+    def _obstacle(self, adds_users: bool | None, *, has_own: bool) -> Obstacle:
+        if adds_users is False:
+            return "declined"
+        if not self._has_secret:
+            return "no secret"
+        return "own users" if has_own and not adds_users else ""
+
+
+def _live(accounts: Iterable[Account]) -> list[str]:
+    return [one.name for one in accounts if not one.removed]
