@@ -27,6 +27,9 @@ LEFT_OUT: Final = "the backup has no sound copy, and no other copy can be used"
 SALVAGED: Final = "the backup has no sound copy, and the best copy may lack writes"
 BEHIND: Final = "the newest copy is not sound, and the sound copy may lack writes"
 
+Reader = Callable[[bytes, bytes, int], Iterable[Item]]
+"""Gives a bucket's keys (0) or ``ELEMENTS`` after one digest and up to another, in the order of digests."""
+
 
 class MissingPartitions(NamedTuple):
     """Partitions of an exact bucket that may be incomplete in a backup. An empty list stands for all."""
@@ -115,13 +118,20 @@ class ExactCopies:
             for piece, is_last in self._pieces(name, 0, 1)
         )
 
-    def _pieces(self, name: bytes, number: int, count: int) -> Iterator[tuple[Piece, bool]]:
+    def partitions_of(self, name: bytes) -> Iterator[tuple[Reader, bytes, bytes]]:
+        """The reader and the digest range of each partition of a bucket that has a usable copy."""
         partitions = self._copies.get(name, {})
         for partition, copies in sorted(partitions.items()):
             if copies:
-                after, last = digest_range(partition, len(partitions).bit_length() - 1)
-                yield from pieces_in(partial(self._records, copies), after, last)
-            self.position = (number + (partition + 1) / len(partitions)) / count
+                yield (
+                    partial(self._records, copies),
+                    *digest_range(partition, len(partitions).bit_length() - 1),
+                )
+
+    def _pieces(self, name: bytes, number: int, count: int) -> Iterator[tuple[Piece, bool]]:
+        for read, after, last in self.partitions_of(name):
+            yield from pieces_in(read, after, last)
+            self.position = (number + (int.from_bytes(last[:4]) + 1) / (1 << 32)) / count
 
     def _records(
         self, copies: Sequence[_LogPartition], after: bytes, last: bytes, part: int
@@ -152,14 +162,8 @@ class ExactCopies:
         return None
 
 
-def pieces_in(
-    read: Callable[[bytes, bytes, int], Iterable[Item]], after: bytes, last: bytes
-) -> Iterator[tuple[Piece, bool]]:
-    """Yield the keys of a range in pieces, each with a flag that marks the last piece of its key.
-
-    Args:
-        read: Gives the keys or the ``ELEMENTS`` of a range.
-    """
+def pieces_in(read: Reader, after: bytes, last: bytes) -> Iterator[tuple[Piece, bool]]:
+    """Yield the keys of a range in pieces, each with a flag that marks the last piece of its key."""
     for key in read(after, last, 0):
         digest, name, stored = key
         if versions.is_dead(stored):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from sadik.backup.exact_copies import ExactCopies, packets_of, pieces_in
+from sadik.backup.exact_copies import ExactCopies, Reader, packets_of, pieces_in
 from sadik.errors import CorruptRecord
 from sadik.features.conversions.exact_form import above, in_exact_form
 from sadik.kernels import packets, versions
@@ -78,7 +78,7 @@ class Merged:
         """Yield all keys and elements as packets (``kernels.packets``), each with its number of records."""
         after = b""
         while after != _LAST_DIGEST:
-            pages = self._read(after, _LAST_DIGEST, self._skipped_spaces)
+            pages = self._read(after, _LAST_DIGEST, [*zip(self.engines, self._skipped_spaces, strict=True)])
             last = min(page.last for page in pages)
             if not self._flush_stamps and all(page == pages[0] for page in pages):
                 if pages[0].taken:
@@ -92,26 +92,40 @@ class Merged:
         """Take a bucket that has become exact since the backup out of ``packets``, and pack it as such."""
         for skipped, registry in zip(self._skipped_spaces, self._registries, strict=True):
             skipped |= {registry.get(name).space | part for part in (0, ELEMENTS)}
-        return packets_of(pieces_in(partial(self._exact_records, name, now_ms), b"", _LAST_DIGEST))
+        read, resolve = (
+            self.reader(name),
+            partial(self.buckets.resolvers.resolve_or_none, self.buckets.get(name)),
+        )
 
-    def _exact_records(
-        self, name: bytes, now_ms: int, after: bytes, stop: bytes, part: int
-    ) -> Iterator[Item]:
-        others = [
-            {*engine.spaces()} - {registry.get(name).space | part}
-            for engine, registry in zip(self.engines, self._registries, strict=True)
-        ]
-        resolve = partial(self.buckets.resolvers.resolve_or_none, self.buckets.get(name))
-        while after != stop:
-            pages = self._read(after, stop, others)
-            after = min(page.last for page in pages)
-            for item in self._merge(pages, after):
+        def read_exact(after: bytes, stop: bytes, part: int) -> Iterator[Item]:
+            for item in read(after, stop, part):
                 if stored := in_exact_form(item, 0, now_ms, resolve):
                     yield *item[:2], stored
 
-    def _read(self, after: bytes, stop: bytes, skipped: Sequence[set[int]]) -> list[PackedScan]:
-        """Read a page of each log, and note the records that no log can give."""
-        logs = list(zip(self.engines, skipped, strict=True))
+        return packets_of(pieces_in(read_exact, b"", _LAST_DIGEST))
+
+    def reader(self, name: bytes, more: Sequence[tuple[Engine, int]] = ()) -> Reader:
+        """Read the merged records of a bucket that is not exact, without its flushed values.
+
+        Args:
+            more: Further logs, each with the space that the bucket has there.
+        """
+        own = [*zip(self.engines, (one.get(name).space for one in self._registries), strict=True), *more]
+        logs = {
+            part: [(engine, {*engine.spaces()} - {space | part}) for engine, space in own]
+            for part in (0, ELEMENTS)
+        }
+
+        def read(after: bytes, stop: bytes, part: int) -> Iterator[Item]:
+            while after != stop:
+                pages = self._read(after, stop, logs[part])
+                after = min(page.last for page in pages)
+                yield from self._merge(pages, after)
+
+        return read
+
+    def _read(self, after: bytes, stop: bytes, logs: Sequence[tuple[Engine, set[int]]]) -> list[PackedScan]:
+        """Read a page of each log without some of its spaces, and note the records that no log can give."""
         pages = [engine.scan_packed(after, stop, PAGE_KEYS, PAGE_BYTES, without) for engine, without in logs]
         last = min(page.last for page in pages)
         for (engine, without), page in zip(logs, pages, strict=True):
@@ -158,17 +172,24 @@ def hinted_packets(engine: Engine, merged: Merged | None = None) -> Iterator[tup
     Args:
         merged: The data of the same backup. If it is given, flushed values are left out.
     """
+    for page in hinted_items(engine):
+        items: list[Item] = []
+        for digest, name, stored in page:
+            with suppress(CorruptRecord):
+                if kept := stored if merged is None else merged.visible(name, stored):
+                    items.append((digest, name, kept))
+        if items:
+            yield len(items), encode_items(items, REASONS["exchange"])
+
+
+def hinted_items(engine: Engine) -> Iterator[list[Item]]:
+    """Yield the version sets in a node's hints, page by page. Damaged hints are skipped."""
     after = b""
     while page := engine.scan(after, _LAST_DIGEST, PAGE_KEYS, PAGE_BYTES):
         after = page[-1].digest
         items: list[Item] = []
         for entry in page:
-            if entry.value is not None:
-                # A damaged hint is skipped.
-                with suppress(CorruptRecord):
-                    hint = hint_records.decode(entry.value, entry.name)
-                    kept = hint.set if merged is None else merged.visible(hint.name, hint.set)
-                    if kept:
-                        items.append((hint.digest, hint.name, kept))
-        if items:
-            yield len(items), encode_items(items, REASONS["exchange"])
+            with suppress(CorruptRecord):
+                if entry.value is not None and (hint := hint_records.decode(entry.value, entry.name)).set:
+                    items.append((hint.digest, hint.name, hint.set))
+        yield items

@@ -13,7 +13,7 @@ import logging
 import os
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 import click
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
 
+from sadik.backup.contents import BackupContents, opened_backup
 from sadik.backup.directory import (
     FORMAT,
     LOGS,
@@ -89,7 +90,16 @@ def reporting_errors(directory: str = "") -> Iterator[None]:
         raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"}) from error
 
 
-def note_reading(session: CliSession, log: str) -> None:
+def reading_backup(session: CliSession, directory: str) -> AbstractContextManager[BackupContents]:
+    """Open a backup, and name its damaged files."""
+    return opened_backup(
+        directory,
+        partial(_note_reading, session),
+        lambda damage: session.note(f"damaged: {damage.path}: {damage.reason}", "red"),
+    )
+
+
+def _note_reading(session: CliSession, log: str) -> None:
     """Name the log that is being read, but only on a terminal: cron would send the line as mail."""
     if people(stderr=True).is_terminal:
         session.note(f"reading {log}", "dim")
@@ -489,7 +499,7 @@ def verify(session: CliSession, directory: str) -> int:
     or if the backup has no intact copy of a strongly consistent partition.
     """
     with reporting_errors(directory):
-        report = read_whole(SystemFiles(), directory.rstrip("/") or "/", partial(note_reading, session))
+        report = read_whole(SystemFiles(), directory.rstrip("/") or "/", partial(_note_reading, session))
     document = {
         "sound": report.is_sound,
         "damages": [finding._asdict() for finding in report.findings],

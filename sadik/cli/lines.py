@@ -19,6 +19,7 @@ import msgspec
 
 from sadik.api.http.paths import escape
 from sadik.cli.backup import reporting_errors
+from sadik.cli.backup_import import import_backup
 from sadik.cli.files import opened_input, opened_output
 from sadik.cli.line_requests import pages_of, post_lines
 from sadik.cli.redis.exporting import RedisExport
@@ -153,13 +154,17 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
         raise RemoteError({"code": "NOTFOUND", "detail": "; ".join(unknown), "outcome": "refused"})
 
 
-@click.command("import", cls=RemoteCommand, short_help="Import keys from an export, an RDB file or Redis.")
+@click.command("import", cls=RemoteCommand, short_help="Import keys from an export, a backup or Redis.")
 @click.argument("source", default="-")
 @click.option(
     "--bucket",
     metavar="BUCKET",
     help="Import all keys into this bucket. A Redis source is then limited to one database. Default: the "
-    "bucket named in each line, or the database number.",
+    "bucket named in each line, the database number, or --from-bucket.",
+)
+@click.option("--from-bucket", metavar="BUCKET", help="The bucket of a backup to import.")
+@click.option(
+    "--match", metavar="PATTERN", help="Import only the keys of a backup that match this glob, as in KEYS."
 )
 @click.option(
     "--database",
@@ -171,12 +176,13 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
     "--dry-run",
     is_flag=True,
     help="Check a Redis server or RDB file without importing it. Lists keys that would be skipped, nodes "
-    "without enough space, and buckets that need together=true.",
+    "without enough space, and buckets that need together=true. For a backup, counts the matching keys.",
 )
 @click.option(
     "--force",
     is_flag=True,
-    help="Import from Redis or an RDB file even if a node appears to be short of space.",
+    help="Import from Redis or an RDB file even if a node appears to be short of space, or from a backup "
+    "even if it is damaged.",
 )
 @click.pass_context
 def import_(
@@ -186,12 +192,17 @@ def import_(
     database: int | None,
     dry_run: bool,
     force: bool = False,
+    from_bucket: str | None = None,
+    match: str | None = None,
 ) -> None:
     """Import keys from SOURCE or standard input. An import is safe to repeat.
 
     SOURCE is a file, optionally gzip-compressed, or a running Redis server or Redis Cluster:
     redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. The password can also be set in
     REDISCLI_AUTH.
+
+    SOURCE can also be the directory of a backup, or of a stopped node. The keys of --from-bucket then replace
+    the present ones, which undoes later writes, deletes and flushes. Keys that the backup lacks are kept.
 
     Keys from Redis or an RDB file overwrite existing keys. Functions, module values and keys that exceed a
     limit are skipped; the import lists them and exits with 1.
@@ -201,6 +212,14 @@ def import_(
     earlier lines.
     """
     session, name = context.obj, os.fsencode(bucket) if bucket else None
+    if os.path.isdir(source):
+        if database is not None:
+            raise click.UsageError("--database is for a Redis or an RDB file; a backup takes --from-bucket")
+        origin, pattern = os.fsencode(from_bucket or "") or None, os.fsencode("*" if match is None else match)
+        is_whole = import_backup(session, source, origin, name, pattern, dry_run=dry_run, force=force)
+        context.exit(0 if is_whole else 1)
+    if from_bucket is not None or match is not None:
+        raise click.UsageError("--from-bucket and --match are for a backup, and SOURCE is no directory")
     run: Callable[[RedisImport], bool] = (
         RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_room=not force)
     )

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from itertools import chain, cycle
@@ -16,11 +15,9 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 
 from sadik.api.http.bodies import decode_properties, properties_document
 from sadik.api.http.paths import escape
-from sadik.backup.directory import LOGS, copies_in, origin_of
+from sadik.backup.directory import origin_of
 from sadik.backup.merging import Merged, hinted_packets
-from sadik.backup.originals import opened
-from sadik.backup.verification import Finding, damages_of
-from sadik.cli.backup import BackupDirectory, note_reading, reporting_errors
+from sadik.cli.backup import BackupDirectory, reading_backup, reporting_errors
 from sadik.cli.buckets import CONVERSION_S
 from sadik.cli.member_access import access_to
 from sadik.cli.remote import Document, Remote, RemoteError
@@ -29,8 +26,7 @@ from sadik.cli.restore_counts import RestoreCounts
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
-from sadik.errors import StorageError, WrongFormat
-from sadik.node.buckets.facts import spare_of
+from sadik.node.buckets.facts import Bucket, spare_of
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.plurals import counted
 from sadik.storage.engine import Engine
@@ -177,30 +173,11 @@ def restore(
     A restore is safe to repeat. It exits with 1 if the backup is corrupt or any data was rejected, but still
     merges all readable data.
     """
-    with reporting_errors(directory), ExitStack() as stack:
-        places = copies_in(SystemFiles(), directory)
-        members = session.remote.get("/v1/members")["members"]
-        access = access_to(session, members, session.remote.get("/v1/status")["cluster_id"])
-        engines: list[Engine] = []
-        hints: list[Engine] = []
-        damages: list[Finding] = []
-        for place in places:
-            for log, found in zip(LOGS, (engines, hints), strict=True):
-                note_reading(session, f"{place}/{log}")
-                try:
-                    # ``Merged`` accepts the loss of a log of data, once it has taken note of it.
-                    engine = stack.enter_context(opened(f"{place}/{log}", accept_loss=found is hints))
-                except StorageError as error:
-                    damages.append(Finding(f"{place}/{log}", str(error)))
-                    continue
-                damages += damages_of(f"{place}/{log}", engine)
-                found.append(engine)
-        for path, reason in damages:
-            session.note(f"damaged: {path}: {reason}", "red")
-        if not engines:
-            raise WrongFormat(f"nothing in {directory} can be read")
-        merged = Merged(engines)
-        cluster_id, made_ms = origin_of(SystemFiles(), directory, engines[0])
+    members = session.remote.get("/v1/members")["members"]
+    access = access_to(session, members, session.remote.get("/v1/status")["cluster_id"])
+    with reporting_errors(directory), reading_backup(session, directory) as contents:
+        merged, hints, damages = contents.merged, contents.hints, contents.damages
+        cluster_id, made_ms = origin_of(SystemFiles(), directory, merged.engines[0])
         origin: dict[str, object] = {"cluster_id": cluster_id, "made_ms": made_ms}
         relayed = [one for one in map(access.relayed, access.remotes) if one]
         run = RestoreRun(access.entrances(), None if takes_all else origin, relayed)
@@ -223,7 +200,7 @@ def restore(
                 run.send(pieces, lambda: progress.update(task, completed=exact.position), is_exact=True)
             )
         # Users come last, so that applications cannot log in to a half-restored cluster.
-        config = restore_config(session.remote, engines, adds_users)
+        config = restore_config(session.remote, merged.engines, adds_users)
     gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
     unreadable = len(merged.unreadable | exact.unreadable)
     document = {
@@ -278,44 +255,44 @@ def _deletes_come_back(name: bytes) -> str:
     )
 
 
-def half_converted(buckets: BucketRegistry) -> Iterator[str]:
-    """The buckets whose keys were on their way back from a spare bucket when a node stopped."""
-    for name, bucket in buckets.by_name.items():
-        if bucket.conversion is not None and bucket.conversion.are_keys_in_spare:
+def half_converted(buckets: BucketRegistry, names: Iterable[bytes] = ()) -> Iterator[str]:
+    """Describe the buckets, by default all, that were being filled from a spare one when a node stopped."""
+    for name in names or buckets.by_name:
+        if (conversion := buckets.get(name).conversion) is not None and conversion.are_keys_in_spare:
             spare = escape(spare_of(name))
             yield f"bucket {escape(name)} was being converted, and may lack keys: export them from {spare}"
 
 
 def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
-    """Give buckets the properties of the backup, if they still have the defaults.
+    for name in buckets.listed():
+        set_bucket(session, buckets.get(name))
+
+
+def set_bucket(session: CliSession, bucket: Bucket) -> None:
+    """Give a bucket the properties of the backup, if it still has the defaults.
 
     The cluster may refuse some, for example if it has other sites.
 
     A bucket gets the placement and the kind of the backup only while it has no keys, because its clients may
     rely on the present ones.
     """
-    for name in buckets.listed():
-        wanted = buckets.get(name).properties
-        if wanted == BucketProperties():
-            continue
-        known = decode_properties(session.remote.ask("GET", f"/v1/buckets/{escape(name)}").body)
-        placed = {
-            one: True for one in _PLACEMENT_PROPERTIES if getattr(wanted, one) and not getattr(known, one)
-        }
-        if wanted.consistent and not known.consistent:
-            placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
-        otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
-        refusal = (
-            f"bucket {escape(name)} {otherwise}: it has keys here"
-            if placed and _has_keys(session, name)
-            else ""
-        )
-        if not (refusal and "consistent" in placed):
-            _set_ordinary(session, name, wanted, known)
-        if refusal:
-            session.note(refusal, "yellow")
-        elif placed:
-            _change(session, name, placed, otherwise)
+    name, wanted = bucket.name, bucket.properties
+    if wanted == BucketProperties():
+        return
+    known = decode_properties(session.remote.ask("GET", f"/v1/buckets/{escape(name)}").body)
+    placed = {one: True for one in _PLACEMENT_PROPERTIES if getattr(wanted, one) and not getattr(known, one)}
+    if wanted.consistent and not known.consistent:
+        placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
+    otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
+    refusal = (
+        f"bucket {escape(name)} {otherwise}: it has keys here" if placed and _has_keys(session, name) else ""
+    )
+    if not (refusal and "consistent" in placed):
+        _set_ordinary(session, name, wanted, known)
+    if refusal:
+        session.note(refusal, "yellow")
+    elif placed:
+        _change(session, name, placed, otherwise)
 
 
 def _set_ordinary(

@@ -14,7 +14,7 @@ from sadik.commands.admission import job_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.job import Job, Operation
-from sadik.commands.keyspace.dumps import ENTRIES
+from sadik.commands.keyspace.dumps import ADD, ENTRIES, Dump, Sibling
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, Reply, Special
@@ -170,6 +170,12 @@ class SiblingValues:
         if condition is None:
             job.operation = columns.CONTEXT_PUT, encode_put(context or b"", payload, metadata), _write_reply
         return decoded(native.write_reply_or_raise(await self._run(bucket, job)), WriteReply)
+
+    async def replace(self, bucket: bytes, key: bytes, siblings: Sequence[Sibling]) -> None:
+        """Replace a key of any type by some siblings, newest first, in one write. Raises as ``write``."""
+        job = job_of(Session.of_http(bucket), ADD, [b"SADIK.ADD", key, encode(Dump(siblings[::-1]))])
+        if isinstance(reply := await self._run(bucket, job), Failure):
+            native.write_reply_or_raise(reply)
 
     async def delete(
         self,

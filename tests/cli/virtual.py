@@ -45,7 +45,7 @@ def sadik(
     def exchange(
         remote: Remote, method: str, target: str, headers: Any, body: Any, timeout_s: Any
     ) -> HttpReply:
-        if balancer and remote.address.host != "balancer":
+        if remote.address.host not in (["balancer"] if balancer else nodes.lives):
             raise remote._failure("UNREACHABLE", "cannot be reached", None)
         future: Future[HttpReply] = Future()
         node = balancer() if balancer else remote.address.host

@@ -68,7 +68,7 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     Attributes:
         bucket: The bucket that was exported. It does not choose the bucket of an import.
         value, siblings, set, hash, sorted_set, elements, stream: A line has exactly one of these.
-        replace: The key is deleted before it gets the elements.
+        replace: The key is deleted before it gets the elements or siblings, whatever its type.
     """
 
     encoding: Literal["text", "base64"] = "text"

@@ -332,12 +332,12 @@ class Lines:
                 (number, one) for one in element_commands(line, bucket, key, self._value_bytes_max)
             ]
             part.expiries += [(number, one) for one in expiry_commands(line, key)]
-            return
-        check_length("a value", value := line.raw(line.value), self._value_bytes_max)
-        if line.expires_at_ms is None or line.expires_at_ms in NO_EXPIRY:
-            part.writes.append((number, [b"SET", key, value]))
         else:
-            part.writes.append((number, [b"SET", key, value, b"PXAT", b"%d" % line.expires_at_ms]))
+            check_length("a value", value := line.raw(line.value), self._value_bytes_max)
+            expiry = [] if line.expires_at_ms in NO_EXPIRY else [b"PXAT", str(line.expires_at_ms).encode()]
+            part.writes.append((number, [b"SET", key, value, *expiry]))
+        if line.expires_at_ms == -1 and self._buckets.properties(bucket).ttl_ms:
+            part.expiries.append((number, [b"PERSIST", key]))
 
     async def _run_all(self, bucket: bytes, part: _LineCommands) -> None:
         """Expiries come second, because a refused line must not make a key of another type expire."""
@@ -364,6 +364,19 @@ class Lines:
             return False
         for payload, _ in values:
             check_length("a value", payload, self._value_bytes_max)
+        if line.replace:
+            ttl_ms = self._buckets.properties(bucket).ttl_ms
+            default_ms = now_ms + ttl_ms if ttl_ms else -1
+            stored = [
+                (
+                    payload,
+                    one.expires_at_ms or default_ms,
+                    encode_metadata(one.content_type, one.metadata.items()),
+                )
+                for payload, one in values
+            ]
+            await self._values.replace(bucket, key, stored)
+            return True
         context: bytes | None = None
         if self._buckets.is_exact(bucket):
             # There are no siblings, and no reader must see an older value in between.

@@ -53,23 +53,23 @@ def removal_line(key: bytes) -> bytes:
 def _parts_of(value: RdbValue, now_ms: int) -> Iterator[dict[str, Any]]:
     match value:
         case RdbSet(members):
-            yield from ({"set": [*part]} for part in _line_groups((name, b"") for name in members))
+            yield from ({"set": [*part]} for part in line_groups((name, b"") for name in members))
         case RdbSortedSet(scores):
-            for part in _line_groups((name, b"") for name in scores):
+            for part in line_groups((name, b"") for name in scores):
                 yield {"sorted_set": {name: score_of(scores[name]) for name in part}}
         case RdbHash(fields, expiries):
-            for part in _line_groups(fields.items()):
+            for part in line_groups(fields.items()):
                 times = {name: expiries[name] for name in part if name in expiries}
                 yield {"hash": part, "fields_expire_at_ms": times} if times else {"hash": part}
         case RdbList(items):
-            for part in _line_groups(zip(positions_of(len(items)), items, strict=True)):
+            for part in line_groups(zip(positions_of(len(items)), items, strict=True)):
                 yield {"list": {position.hex(): item for position, item in part.items()}}
         case RdbStream():
-            for part in _line_groups(stream_items(value, now_ms)):
+            for part in line_groups(stream_items(value, now_ms)):
                 yield {"stream": {name.hex(): [*texts_of(record)] for name, record in part.items()}}
 
 
-def _line_groups(elements: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]]:
+def line_groups(elements: Iterable[tuple[bytes, bytes]]) -> Iterator[dict[bytes, bytes]]:
     """Split elements into groups that each fit one line."""
     part: dict[bytes, bytes] = {}
     size = 0

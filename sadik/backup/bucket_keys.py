@@ -1,0 +1,122 @@
+"""Reads one bucket of a backup key by key, as a client would have seen it.
+
+A key is the merge of all its replicas and hints. A hint log is ordered by the owners of its hints, so the
+bucket's hints are first merged into a temporary log, which is ordered like the data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from sadik.backup.contents import BackupContents
+from sadik.backup.exact_copies import Reader
+from sadik.backup.merging import hinted_items
+from sadik.decoding import DECODE_ERRORS
+from sadik.env.files import SystemFiles
+from sadik.errors import WrongFormat
+from sadik.hashing.address_hash import hash_with
+from sadik.kernels import digest, typed, versions
+from sadik.node import identity
+from sadik.node.buckets.facts import ELEMENTS, Bucket
+from sadik.node.buckets.key_placement import KeyPlacement
+from sadik.node.data import amounts
+from sadik.node.data.items import Item, key_bytes
+from sadik.node.ranges import LAST_DIGEST, range_of
+from sadik.storage.engine import Engine
+from sadik.storage.log_engine import LogEngine
+
+_HINTED_SPACE: Final = 1
+
+
+class Element(NamedTuple):
+    """A live element of a collection. The value of a sorted set's member is its packed score."""
+
+    name: bytes
+    value: bytes
+    expires_at_ms: int
+
+
+class BackedUpKey(NamedTuple):
+    """The record of a key, which may be deleted or expired, and the way to its elements."""
+
+    item: Item
+    read: Reader
+
+    @property
+    def key(self) -> bytes:
+        name = self.item[1]
+        return name[3 + name[0] :]
+
+    @property
+    def position(self) -> float:
+        """The part of all digests that comes before this key, from 0 to 1."""
+        return int.from_bytes(self.item[0][:4]) / (1 << 32)
+
+    def values(self, view: typed.View, now_ms: int) -> list[versions.Value]:
+        """The live siblings of a string, newest first, or the one value of a counter."""
+        stored = self.item[2]
+        if view.total is not None:
+            base = view.value or versions.Value(0, 0, 0, 0, -1, b"", b"")
+            return [base._replace(payload=amounts.shown(view) or b"", expires_at_ms=view.expires_at_ms)]
+        if view.value is None:
+            # A concurrent delete spares its siblings, but an expired key must not show an older value.
+            newest = max(versions.decode(stored)[1], key=lambda value: value.stamp)
+            if newest.flags != versions.TOMBSTONE or newest.kind == typed.EXPIRED:
+                return []
+        return versions.siblings(stored, 0, now_ms)
+
+    def elements(self, view: typed.View, now_ms: int) -> Iterator[Element]:
+        """The live elements of a collection, in the order of their digests. They are read page by page."""
+        prefix = self.item[1] + bytes((view.kind,))
+        for _, name, stored in self.read(*range_of(self.item[0]), ELEMENTS):
+            if name.startswith(prefix):
+                shown = typed.look(stored, view.bottom, now_ms, True)
+                if (value := amounts.shown(shown, view.kind)) is not None:
+                    yield Element(name[len(prefix) :], value, shown.expires_at_ms)
+
+
+def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, None, None]:
+    """The keys of a bucket by their digests, without flushed ones. Raises SadikError, OSError."""
+    if bucket.is_exact:
+        for read, after, last in contents.merged.exact.partitions_of(bucket.name):
+            yield from (BackedUpKey(item, read) for item in read(after, last, 0))
+        return
+    with TemporaryDirectory(prefix="sadik-") as place, closing(LogEngine.open(place, reserve_bytes=0)) as log:
+        _merge_hints(_hints_of(contents, bucket), log)
+        read = contents.merged.reader(bucket.name, [(log, _HINTED_SPACE)])
+        for key_digest, name, stored in read(b"", LAST_DIGEST, 0):
+            shown = versions.keep_newest(stored) if bucket.properties.lww else stored
+            yield BackedUpKey((key_digest, name, shown), read)
+
+
+def _hints_of(contents: BackupContents, bucket: Bucket) -> Iterator[Item]:
+    """The hints of a bucket. Those from before a conversion get the digests that their keys have now."""
+    digest_of = None
+    for page in (page for log in contents.hints for page in hinted_items(log)):
+        for place, name, stored in page:
+            if name.startswith(bucket.prefix):
+                if bucket.generation and digest_of is None:
+                    digest_of = _placement_of(contents.places[0], bucket)
+                yield digest_of(name) if digest_of else place, name, stored
+
+
+def _placement_of(directory: str, bucket: Bucket) -> Callable[[bytes], bytes]:
+    """The function from the names of a bucket's records to their digests, in the cluster of a directory."""
+    path = f"{directory}/{identity.FILE_NAME}"
+    try:
+        record = identity.read_versioned(SystemFiles(), path, identity.IdentityRecord, identity.FORMAT)
+    except DECODE_ERRORS as error:
+        raise WrongFormat(f"{path} cannot be read: {error}") from None
+    rule = KeyPlacement(record.partitions).rule(bucket.prefix, bucket.properties, bucket.generation)
+    hasher = hash_with(record.hash_label).hasher
+    return lambda name: digest.name_digest(name, rule, hasher)
+
+
+def _merge_hints(hints: Iterable[Item], log: Engine) -> None:
+    for place, name, stored in hints:
+        space = _HINTED_SPACE | (ELEMENTS if key_bytes(name) < len(name) else 0)
+        known = log.get(place)
+        log.put(place, name, versions.merge(known, stored) if known else stored, space)

@@ -1,0 +1,216 @@
+"""``sadik import`` with a backup as its source: writes the backup's keys anew.
+
+A restore merges, so later writes, deletes and flushes win. An import makes new writes, which undo them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from difflib import get_close_matches
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+import click
+import msgspec
+
+from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
+from sadik.api.http.line_format import has_passed, score_of
+from sadik.api.http.paths import escape
+from sadik.backup.bucket_keys import BackedUpKey, Element, keys_in
+from sadik.backup.contents import BackupContents
+from sadik.cli import tables
+from sadik.cli.backup import reading_backup, reporting_errors
+from sadik.cli.key_writer import Destination, EncodedKey, KeyWriter
+from sadik.cli.progress import KeyProgress
+from sadik.cli.redis.conversion import line_groups, string_line
+from sadik.cli.remote import bucket_path
+from sadik.cli.restore import half_converted, set_bucket
+from sadik.cli.session import CliSession
+from sadik.commands.datatypes.scores import unpack
+from sadik.commands.glob import matcher
+from sadik.commands.replies import texts_of
+from sadik.commands.session import CommandError
+from sadik.env.clock import SystemClock
+from sadik.errors import InvalidRequest
+from sadik.features.conversions.exact_form import in_exact_form
+from sadik.kernels import typed, versions
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data.items import has_value
+from sadik.plurals import counted
+
+_PROGRESS_KEYS: Final = 1000
+_EXAMPLES: Final = 10
+_encode: Final = msgspec.json.Encoder().encode
+"""A JSON encoder that writes bytes in base64."""
+
+
+def import_backup(
+    session: CliSession,
+    directory: str,
+    source: bytes | None,
+    target: bytes | None,
+    pattern: bytes,
+    *,
+    dry_run: bool,
+    force: bool,
+) -> bool:
+    """Import the keys of one bucket that match a pattern. Returns whether nothing was left out or damaged.
+
+    Raises:
+        click.UsageError, RemoteError: The import was refused, or has stopped.
+    """
+    try:
+        matches = matcher(pattern)
+    except CommandError as error:
+        raise click.UsageError(f"--match: {str(error).removeprefix('ERR ')}") from None
+    # Reading a backup takes long, so a wrong address or password must fail first.
+    known = session.remote.get("/v1/buckets")["buckets"]
+    with reporting_errors(directory), reading_backup(session, directory) as contents:
+        bucket = _bucket_in(contents, source)
+        merged, target = contents.merged, target or bucket.name
+        gaps = [str(gap) for gap in merged.exact.gaps if gap.bucket == bucket.name]
+        gaps += half_converted(merged.buckets, [bucket.name])
+        for gap in gaps:
+            session.note(gap, "red")
+        if (contents.damages or gaps) and not (force or dry_run):
+            raise InvalidRequest(
+                "the backup is damaged, so outdated values or partial collections might replace good ones; "
+                "nothing was written. `sadik verify` shows the damage, and --force imports what is readable"
+            )
+        if target == bucket.name and escape(target) not in known and not dry_run:
+            set_bucket(session, bucket)
+        run = _BackupImport(session, contents, bucket, target, matches)
+        if dry_run:
+            run.preview()
+        else:
+            run.write()
+    return not (contents.damages or gaps or run.writer.left_out_count)
+
+
+def _bucket_in(contents: BackupContents, name: bytes | None) -> Bucket:
+    """Find the source bucket. Raises click.UsageError, which lists the buckets of the backup."""
+    buckets = contents.merged.buckets
+    if name is not None and name in buckets.by_name:
+        return buckets.by_name[name]
+    names = [*map(escape, buckets.listed())]
+    fault = "a backup needs --from-bucket" if name is None else f"the backup has no bucket {escape(name)}"
+    shown = (name and get_close_matches(escape(name), names, _EXAMPLES)) or names[:_EXAMPLES]
+    more = f" and {len(names) - len(shown):,} more" if len(names) > len(shown) else ""
+    raise click.UsageError(f"{fault}; it has {', '.join(shown) or 'no buckets'}{more}")
+
+
+class _BackupImport:
+    """Encodes the matching keys of a bucket for their target, and writes or counts them."""
+
+    def __init__(
+        self,
+        session: CliSession,
+        contents: BackupContents,
+        bucket: Bucket,
+        target: bytes,
+        matches: Callable[[bytes], object],
+    ) -> None:
+        self._session, self._contents, self._bucket = session, contents, bucket
+        self._target, self._matches = target, matches
+        properties = session.remote.get(bucket_path(target))
+        self._is_exact, self._has_ttl = bool(properties.get("consistent")), bool(properties.get("ttl_ms"))
+        self._position, self._found = 0.0, 0
+        self.writer = KeyWriter(session, lambda: self._position)
+
+    def write(self) -> None:
+        with self.writer.running():
+            self.writer.write(Destination(self._target), self._keys(self.writer.show_progress))
+        self._report(self.writer.written, "written", {})
+
+    def preview(self) -> None:
+        """Count the keys that ``write`` would replace, and name the first ones."""
+        examples: list[str] = []
+        with KeyProgress(self._session, "checking") as progress:
+            for key, _ in self._keys(lambda: progress.show(self._found, self._position)):
+                if len(examples) < _EXAMPLES:
+                    examples.append(tables.preview(key))
+        listed = f"would be written, such as {', '.join(examples)}" if examples else "would be written"
+        self._report(self._found, listed, {"examples": examples})
+
+    def _report(self, count: int, outcome: str, more: dict[str, Any]) -> None:
+        self.writer.report({"keys": count, **more}, f"{counted(count, 'key')} {outcome}")
+        if not (count or self.writer.expired or self.writer.left_out_count):
+            self._session.note(f"bucket {escape(self._bucket.name)} of the backup has no such key", "yellow")
+
+    def _keys(self, show_progress: Callable[[], None]) -> Iterator[EncodedKey]:
+        now_ms = 0
+        with closing(keys_in(self._contents, self._bucket)) as keys:
+            for number, found in enumerate(keys):
+                if not number % _PROGRESS_KEYS:
+                    self._position, now_ms = found.position, SystemClock().wall_ms()
+                    show_progress()
+                if self._matches(key := found.key):
+                    if (encoded := self._encoded(found, now_ms)) is not None:
+                        self._found += 1
+                        yield key, encoded
+                    elif _has_expired(found.item[2], now_ms):
+                        self.writer.expired += 1
+
+    def _encoded(self, found: BackedUpKey, now_ms: int) -> bytes | Iterable[bytes] | None:
+        """The lines of a key, or None if it has neither a value nor an element."""
+        view = typed.look(found.item[2], 0, now_ms)
+        head: dict[str, Any] = {"encoding": "base64", "key": found.key}
+        # An explicit -1 overrides the target's default TTL.
+        expiry = {"expires_at_ms": view.expires_at_ms} if view.expires_at_ms >= 0 or self._has_ttl else {}
+        if view.kind:
+            lines = _collection_lines(head | expiry, view.kind, found.elements(view, now_ms))
+            return None if (first := next(lines, None)) is None else chain([first], lines)
+        values = found.values(view, now_ms)
+        if len(values) > 1 and self._is_exact:
+            resolve = partial(self._contents.merged.buckets.resolvers.resolve_or_none, self._bucket)
+            values = versions.siblings(in_exact_form(found.item, 0, now_ms, resolve), 0, now_ms)
+        if not values:
+            return None
+        if len(values) > 1 or values[0].metadata or not has_value(view):
+            return [_encode(head | {"siblings": [*map(_sibling, values)], "replace": True})]
+        if not expiry:
+            return string_line(found.key, values[0].payload)
+        return [_encode(head | expiry | {"value": values[0].payload})]
+
+
+def _has_expired(stored: bytes, now_ms: int) -> bool:
+    view = typed.look(stored, 0, 0)
+    return has_value(view) and has_passed(view.expires_at_ms, now_ms)
+
+
+def _sibling(value: versions.Value) -> dict[str, Any]:
+    metadata = decode_metadata(value.metadata)
+    kind = None if metadata.content_type == CONTENT_TYPE_DEFAULT else metadata.content_type
+    facts = {"expires_at_ms": value.expires_at_ms, "content_type": kind, "metadata": metadata.fields}
+    return {"value": value.payload, **facts}
+
+
+def _collection_lines(head: dict[str, Any], kind: int, elements: Iterable[Element]) -> Iterator[bytes]:
+    """The lines of a collection, of which the first replaces the key. An empty collection has none."""
+    expiries: dict[bytes, int] = {}
+
+    def pairs() -> Iterator[tuple[bytes, bytes]]:
+        for name, value, expires_at_ms in elements:
+            if kind == typed.HASH and expires_at_ms >= 0:
+                expiries[name] = expires_at_ms
+            yield name, value
+
+    for number, group in enumerate(filter(None, line_groups(pairs()))):
+        line = head | _members(kind, group) | {"replace": not number}
+        if times := {name: expiries.pop(name) for name in group if name in expiries}:
+            line["fields_expire_at_ms"] = times
+        yield _encode(line)
+
+
+def _members(kind: int, elements: dict[bytes, bytes]) -> dict[str, Any]:
+    if kind == typed.SET:
+        return {"set": [*elements]}
+    if kind == typed.SORTED:
+        return {"sorted_set": {name: score_of(unpack(value)) for name, value in elements.items()}}
+    if kind == typed.LIST:
+        return {"list": {name.hex(): value for name, value in elements.items()}}
+    if kind == typed.STREAM:
+        return {"stream": {name.hex(): [*texts_of(value)] for name, value in elements.items()}}
+    return {"hash": elements}

@@ -1,0 +1,151 @@
+"""``sadik import`` of a backup undoes later writes, deletes and flushes, and keeps all that a key holds."""
+
+from __future__ import annotations
+
+import json
+import random
+from unittest.mock import patch
+
+import pytest
+
+from sadik.cli import progress
+from sadik.env.clock import SystemClock
+from sadik.sim.runtime.loop import in_steps
+from tests.api.http.exact_nodes import ask, send
+from tests.backup.every_kind import KINDS, client_of, cluster, contents, fill, go_on
+from tests.cli.virtual import sadik
+from tests.commands.nodes import done
+from tests.network import ScriptedLoop
+
+
+@pytest.fixture
+def step():
+    with in_steps(ScriptedLoop) as step:
+        yield step
+
+
+def imported(step, nodes, backup, *options):
+    with patch.object(SystemClock, "wall_ms", staticmethod(nodes.lives["n1"].clock.wall_ms)):
+        return sadik(step, nodes, "import", str(backup), "--from-bucket", *options)
+
+
+async def deploy_badly(nodes, bucket, keys):
+    """Change all keys that exist, and give some another type."""
+    client = await client_of(nodes, "n2", bucket)
+    present = await client("KEYS", "*")
+    await go_on(nodes, bucket, present)
+    await done(client, [["EXPIRE", key, 500] for key in present[::2]])
+    for key in (*present[::5], "page"):
+        await done(client, [["DEL", key], ["SADD", key, "wrong"]])
+
+
+@pytest.mark.parametrize(
+    ("bucket", "size"),
+    [
+        ("slots", 5),
+        ("exact", 3),
+        *(pytest.param(name, 4, marks=pytest.mark.torture) for name in KINDS),
+    ],
+)
+def test_every_kind_of_record_comes_back_after_a_bad_deployment_or_a_flush(step, tmp_path, bucket, size):
+    with cluster(step, size, size) as nodes:
+        keys = step(fill(nodes, random.Random(size), bucket, has_large=True))
+        client = step(client_of(nodes, "n1", bucket))
+        extras = [["HSET", "fields", "a", 1, "b", 2], ["HEXPIRE", "fields", 900, "FIELDS", 1, "a"]]
+        step(done(client, [*extras, ["PERSIST", "fields"], ["SET", "lasting", 1], ["PERSIST", "lasting"]]))
+        step(done(client, [["RPUSH", "long", *range(1100)]]))
+        keys += ["fields", "lasting", "long"]
+
+        def read():
+            times = step(client("HPEXPIRETIME", "fields", "FIELDS", 2, "a", "b"))
+            return step(contents(nodes, "n3", bucket, keys)) | {"times": times}
+
+        step(nodes.pass_s(0.01))
+        before = read()
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        for mistake in (deploy_badly(nodes, bucket, keys), client("FLUSHDB")):
+            step(mistake)
+            ran = imported(step, nodes, tmp_path, bucket)
+            assert (ran.code, ran.out) == (0, f"{len(before['KEYS'])} keys written\n"), ran.err
+            assert read() == before
+
+
+def test_a_pattern_another_bucket_and_a_dry_run(step, tmp_path):
+    with cluster(step, 1, 1) as nodes:
+        client, copy = (step(client_of(nodes, "n1", name)) for name in ("carts", "copy"))
+        writes = [["SET", key, "old"] for key in ("ann:1", "ann:2", "bob:1")]
+        step(done(client, [*writes, ["SET", "ann:brief", 1, "PX", 800]]))
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        step(done(client, [["MSET", "ann:1", "new", "bob:1", "new", "ann:3", "new"]]))
+        step(nodes.pass_s(1))
+        with patch.object(progress, "LINE_INTERVAL_NS", 0):
+            ran = imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--dry-run")
+        assert ran.out.startswith("2 keys would be written, such as ann:")
+        assert ("checking: " in ran.err, "1 key had expired" in ran.err) == (True, True)
+        assert imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--bucket", "copy").code == 0
+        assert (sorted(step(copy("KEYS", "*"))), step(client("GET", "ann:1"))) == (["ann:1", "ann:2"], "new")
+        assert (
+            json.loads(imported(step, nodes, tmp_path, "carts", "--match", "ann:*", "--json").out)["keys"]
+            == 2
+        )
+        assert step(client("MGET", "ann:1", "ann:3", "bob:1")) == ["old", "new", "new"]
+        assert "has no such key" in imported(step, nodes, tmp_path, "carts", "--match", "eve").err
+        for words, cause in (
+            ([tmp_path], "needs --from-bucket; it has carts"),
+            ([tmp_path, "--from-bucket", "cart"], "has no bucket cart; it has carts"),
+            ([tmp_path / "BACKUP", "--match", "a"], "are for a backup"),
+        ):
+            ran = sadik(step, nodes, "import", *map(str, words))
+            assert (ran.code, cause in ran.err) == (2, True)
+
+
+@pytest.mark.parametrize("is_converted", [False, True])
+def test_replicas_that_differ_and_hints_are_merged(step, tmp_path, is_converted):
+    """One replica has missed a flush and a delete, and some writes exist only as hints."""
+    backup, keys = tmp_path / "backup", [f"key{number}" for number in range(40)]
+    with cluster(step, 5, 1) as nodes:
+        client = step(client_of(nodes, "n1", "b"))
+        step(done(client, [["SET", f"flushed{number}", 1] for number in range(10)]))
+        if is_converted:
+            assert step(send(nodes, "n1", "PATCH", "/v1/buckets/b", {"tags": True})).status == 200
+        assert sadik(step, nodes, "backup", str(tmp_path / "first")).code == 0
+        step(done(client, [["FLUSHDB"], *(["SADD", key, "a", "b"] for key in keys)]))
+        assert sadik(step, nodes, "backup", str(tmp_path / "second")).code == 0
+        step(nodes.kill("n4", "n5"))
+        step(nodes.pass_s(2))
+        changes = [["SADD", key, "c"] for key in keys] + [["SREM", key, "a"] for key in keys]
+        step(done(client, [*changes, ["DEL", *keys[:5]], *(["SET", f"new{key}", 1] for key in keys)]))
+        assert sadik(step, nodes, "backup", str(backup), "--partial").code == 0
+    # The backup keeps the hints of the live nodes, and gets data from before the flush or the changes.
+    for name, source in zip(("n1", "n2", "n3"), ("first", "second", "second"), strict=True):
+        (backup / name / "log").rename(tmp_path / name)
+        (tmp_path / source / name / "log").rename(backup / name / "log")
+    record = json.loads((backup / "BACKUP").read_text())
+    for name in ("n4", "n5"):
+        (tmp_path / "second" / name).rename(backup / name)
+        record["nodes"].append({**record["nodes"][0], "node": name, "directory": name})
+    (backup / "BACKUP").write_text(json.dumps(record))
+    with cluster(step, 1, 2) as restored:
+        assert sadik(step, restored, "restore", str(backup)).code == 0
+        assert imported(step, restored, backup, "b", "--bucket", "copy").code == 0
+        merged, copy = (step(ask(restored, "n1", "GET", f"/v1/lines/{one}")).body for one in ("b", "copy"))
+    assert sorted(copy.replace(b'"copy"', b'"b"').splitlines()) == sorted(merged.splitlines())
+    assert (b"flushed" in copy, b"newkey" in copy, b'["b","c"]' in copy) == (False, True, True)
+
+
+def test_a_removed_bucket_gets_its_properties_and_a_damaged_backup_needs_force(step, tmp_path):
+    with cluster(step, 1, 1) as nodes:
+        client = step(client_of(nodes, "n1", "locks"))
+        assert step(send(nodes, "n1", "PATCH", "/v1/buckets/locks", {"consistent": True})).status == 200
+        step(done(client, [["SET", "lock", "held"]]))
+        step(done(step(client_of(nodes, "n1", "0")), [["SET", "other", "to be damaged"]]))
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        step(client("FLUSHDB"))
+        assert step(ask(nodes, "n1", "DELETE", "/v1/buckets/locks")).status == 204
+        for path in tmp_path.rglob("*.segment"):
+            path.write_bytes(path.read_bytes().replace(b"to be damaged", b"it is damaged"))
+        ran = imported(step, nodes, tmp_path, "locks")
+        assert (ran.code, "nothing was written" in ran.err, step(client("DBSIZE"))) == (1, True, 0)
+        assert imported(step, nodes, tmp_path, "locks", "--force")[:2] == (1, "1 key written\n")
+        assert step(client("GET", "lock")) == "held"
+        assert step(ask(nodes, "n1", "GET", "/v1/buckets/locks")).json()["consistent"]
