@@ -172,6 +172,8 @@ def check_restore_of_every_kind(seed: int) -> None:
                 step(prepare(new, bucket, STATES[(seed + number) % len(STATES)]))
             ran = sadik(step, new, "restore", directory)
             assert (ran.code, ran.err) == (0, "")
+            # Each bucket has an emptied collection, which counts only at the end of a packet.
+            assert int(ran.out.split()[0]) - sum(len(one["KEYS"]) for one in before.values()) in (0, 1)
             if seed % 2:
                 assert sadik(step, new, "restore", directory).code == 0
             step(new.rest())

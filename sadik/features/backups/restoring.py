@@ -23,19 +23,20 @@ from numpy.typing import NDArray
 from sadik.comms.messages import BULK, Kind
 from sadik.comms.peers import Peers
 from sadik.errors import CorruptRecord, InvalidRequest, ProtocolError, Unavailable
+from sadik.features.backups.live_keys import completes_live_key, live_keys
 from sadik.features.backups.newer_keys import BackedUpKeys, NewerKeys
 from sadik.features.consistent.records import ExactRecords
-from sadik.features.consistent.restoring import Piece, marked, pieces_of
+from sadik.features.consistent.restoring import Piece, pieces_of
 from sadik.features.conversions.exact_form import above
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
-from sadik.kernels import digest, packets, replica, typed, versions
+from sadik.kernels import digest, packets, replica, versions
 from sadik.members.view import View
 from sadik.node.background import wait_all
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data import pages
 from sadik.node.data.batch_store import NO_MEMORY, NOT_STORED
-from sadik.node.data.items import EXCHANGE, Item, has_value, hash_names, key_bytes
+from sadik.node.data.items import EXCHANGE, Item, hash_names, key_bytes
 from sadik.node.data.store import Store
 from sadik.node.pace import Pace
 from sadik.node.purging.participant import ProofParticipant
@@ -170,7 +171,7 @@ class RestoreService:
                 continue
             for node, index in self._shares(batch, np.array(numbers, np.int32), bucket) if numbers else ():
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
-            live.update(i for i in numbers if _is_live_key(batch.name(i), batch.payload(i), now_ms))
+            live.update(live_keys(batch, numbers, now_ms))
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         stored = [
             self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
@@ -242,10 +243,7 @@ class RestoreService:
                 continue
             for piece in pieces_of(_item(batch, i) for i in numbers):
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
-                _, key, stored = piece.key
-                # A large collection counts with its last piece.
-                is_last = not piece.elements or marked(stored, is_unfinished=False) == stored
-                live += is_last and _is_live_key(key, stored, now_ms)
+                live += completes_live_key(piece, now_ms)
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
         places = list(shares)
         for first in range(0, len(places), _AT_ONCE):
@@ -310,16 +308,6 @@ def _is_flushed(stored: bytes, floor: int) -> bool:
     with suppress(CorruptRecord):
         return not (versions.is_lasting_value(stored, floor) or above(stored, floor))
     return False
-
-
-def _is_live_key(name: bytes, stored: bytes, now_ms: int) -> bool:
-    """Whether a record is a key with a value, and no element, tombstone or expired key."""
-    try:
-        return key_bytes(name) == len(name) and (
-            versions.is_lasting_value(stored, 0) or has_value(typed.look(stored, 0, now_ms))
-        )
-    except CorruptRecord:
-        return False
 
 
 def _document(records: int, *, live: int, refused: int, reasons: list[str]) -> dict[str, Any]:

@@ -1,0 +1,58 @@
+"""Finds the keys that clients can read among the records of a restore, which reports their number.
+
+The other records are elements, tombstones, expired keys, and the heads of collections that have become empty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+from sadik.errors import CorruptRecord
+from sadik.features.consistent.restoring import Piece, marked
+from sadik.kernels import batch as columns
+from sadik.kernels import typed, versions
+from sadik.node.data.items import has_value, key_bytes
+
+
+def live_keys(batch: columns.Batch, numbers: Iterable[int], now_ms: int) -> Iterator[int]:
+    """The live keys among some records of a packet that is in the order of digests.
+
+    A collection at either end of the packet counts as live, because its elements may be in the next packet.
+    """
+    heads: dict[bytes, tuple[int, typed.View]] = {}
+    elements: list[tuple[bytes, int]] = []
+    for i in numbers:
+        name, stored = batch.name(i), batch.payload(i)
+        if key_bytes(name) < len(name):
+            elements.append((name, i))
+            continue
+        # The replicas refuse an invalid version set.
+        try:
+            view = None if versions.is_lasting_value(stored, 0) else typed.look(stored, 0, now_ms)
+        except CorruptRecord:
+            continue
+        if view is not None and view.kind:
+            heads[name + bytes((view.kind,))] = i, view
+        elif view is None or has_value(view):
+            yield i
+    for name, i in elements:
+        if head := heads.get(prefix := name[: key_bytes(name) + 1]):
+            with suppress(CorruptRecord):
+                if _is_live_element(batch.payload(i), head[1], now_ms):
+                    yield heads.pop(prefix)[0]
+    ends = [batch.name(i) for i in (0, batch.count - 1)] if heads else []
+    yield from (i for prefix, (i, _) in heads.items() if any(end.startswith(prefix[:-1]) for end in ends))
+
+
+def completes_live_key(piece: Piece, now_ms: int) -> bool:
+    """Whether a piece of a strongly consistent bucket is the last or only one of a live key."""
+    stored = piece.key[2]
+    if not (view := typed.look(stored, 0, now_ms)).kind:
+        return has_value(view)
+    is_last = marked(stored, is_unfinished=False) == stored
+    return is_last and any(_is_live_element(element, view, now_ms) for _, _, element in piece.elements)
+
+
+def _is_live_element(stored: bytes, key: typed.View, now_ms: int) -> bool:
+    return has_value(typed.look(stored, key.bottom, now_ms, True))
