@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -36,9 +37,9 @@ def backed_up(step, nodes, backup):
 
 
 @pytest.mark.parametrize("size", [1, 5])
-def test_keys_from_before_a_flush_are_not_counted(step, tmp_path, size):
-    with cluster(step, size, 1) as nodes:
-        client = backed_up(step, nodes, backup := str(tmp_path))
+def test_keys_from_before_a_flush_are_not_counted(size):
+    with TemporaryDirectory() as backup, in_steps(ScriptedLoop) as step, cluster(step, size, 1) as nodes:
+        client = backed_up(step, nodes, backup)
         step(done(client, [["FLUSHDB"], ["SET", "later", "v"]]))
         for options in ([], ["--all"]):
             ran = sadik(step, nodes, "restore", backup, *options)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from sadik.backup import exact_copies
+from sadik.features.backups import restoring
 from sadik.kernels import typed
 from tests.mutants.mutant import Shim, mutant, replaced
 
@@ -25,4 +26,11 @@ def a_restore_takes_a_counted_element_for_a_removed_one() -> Iterator[None]:
         yield
 
 
-MUTANTS = (a_restore_takes_a_counted_element_for_a_removed_one,)
+@mutant("T5", claims=("test_keys_from_before_a_flush_are_not_counted",))
+def a_restore_stores_flushed_records() -> Iterator[None]:
+    """No read shows a record from before a flush, but the restore and DBSIZE count it."""
+    with replaced(restoring, "_is_flushed", lambda stored, floor: False):
+        yield
+
+
+MUTANTS = (a_restore_takes_a_counted_element_for_a_removed_one, a_restore_stores_flushed_records)

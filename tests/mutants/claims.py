@@ -16,7 +16,7 @@ import pytest
 
 from tests.api import test_accounts_as_a_model
 from tests.api.resp import test_following_moved
-from tests.backup import test_every_kind, test_round_trips
+from tests.backup import test_counts, test_every_kind, test_round_trips
 from tests.features.consistent import (
     test_catching_up,
     test_copying,
@@ -61,6 +61,7 @@ _STORIES = {
 _CLAIMS = _STORIES | {
     name: value
     for module in (
+        test_counts,
         test_every_kind,
         test_levels,
         test_one_cluster,

@@ -360,10 +360,11 @@ class Nemesis(Faults):
         return (await self.operator.ask("POST", "/v1/moves", order)).ok
 
     async def checkpoint(self, rng: random.Random) -> bool:
-        """Hold a checkpoint of a log for a while, as a backup does."""
-        name = rng.choice(list(self._trial.ports))
+        """Hold a checkpoint of a log for a while, as a backup does. Another node relays one of hints."""
+        name = rng.choice(names := list(self._trial.ports))
         order = {"of": rng.choice(("log", "hints")), "process": name}
-        if (made := await self.operator.ask("POST", "/v1/checkpoints", order, name)).ok:
+        asked = names[names.index(name) - (order["of"] == "hints")]
+        if (made := await self.operator.ask("POST", "/v1/checkpoints", order, asked)).ok:
             await self._a_while(rng)
             path = f"/v1/checkpoints?checkpoint={made.document['checkpoint']}"
             await self.operator.ask("DELETE", path, node=name)
