@@ -366,23 +366,14 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
         try:
             with access.explaining_errors():
                 held += _hold(session, access, members)
-            copies = [
-                NodeCopy(
-                    node,
-                    directory_of(node),
-                    {
-                        it.log: manifest_digest(it.content(f"{it.log}/{MANIFEST_FILE}"))
-                        for it in held
-                        if it.node == node
-                    },
-                )
-                for node in nodes
-            ]
-            record = BackupRecord(FORMAT, status["cluster"], status["cluster_id"], began_ms, copies, missing)
             with access.explaining_errors(), _progress_bars(session) as progress:
                 copier = BackupCopier(directory, since, progress, held)
                 for one in held:
                     copier.copy(one)
+                copies = [_copy_of(node, held) for node in nodes]
+                record = BackupRecord(
+                    FORMAT, status["cluster"], status["cluster_id"], began_ms, copies, missing
+                )
                 report = copier.verify(record)
             record.write(files, directory)
         except BaseException:
@@ -433,6 +424,13 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
             session.note(line, "red")
         session.note("the backup is kept, but fails verification: `sadik doctor` checks the nodes", "red")
     return 0 if report.is_sound else 1
+
+
+def _copy_of(node: str, held: Sequence[OpenCheckpoint]) -> NodeCopy:
+    """The entry of a node in the file ``BACKUP``, once none of its checkpoints is pending."""
+    own = [one for one in held if one.node == node]
+    manifests = {one.log: manifest_digest(one.content(f"{one.log}/{MANIFEST_FILE}")) for one in own}
+    return NodeCopy(node, directory_of(node), manifests)
 
 
 def _flaw_of(earlier: str, cluster_id: str) -> str:
