@@ -276,15 +276,23 @@ def weight(session: CliSession, node: str, capacity: int) -> None:
 
 
 @click.command(cls=RemoteCommand)
-@_NODE
+@click.argument("nodes", metavar="NODE...", nargs=-1, required=True)
 @click.pass_obj
-def remove(session: CliSession, node: str) -> None:
-    """Permanently remove a dead NODE from the cluster.
+def remove(session: CliSession, nodes: Sequence[str]) -> None:
+    """Permanently remove each dead NODE from the cluster.
 
     First take it out of the layout with `sadik leave NODE` or `sadik replace NODE NEW`, and commit. For a
     live node, use `sadik leave --final`.
     """
-    document = session.remote.post("/v1/members/remove", {"node": node})
+    document: Document = {}
+    for number, node in enumerate(nodes):
+        try:
+            document = session.remote.post("/v1/members/remove", {"node": node})
+        except RemoteError as error:
+            if not number:
+                raise
+            detail = f"removed {', '.join(nodes[:number])}, but not {node}: {error}"
+            raise RemoteError({**error.document, "detail": detail}, error.status) from None
     session.show(document, *tables.members(document, SystemClock().wall_ms()))
 
 

@@ -57,7 +57,7 @@ from sadik.members.persistence import ALIVE, Persistence
 from sadik.members.plan import LayoutPlan
 from sadik.members.proof_record import OLD_COPY, GossipedProofs, ProofRecord
 from sadik.members.staging import LayoutState
-from sadik.members.state import Member, as_document, presence, refusal
+from sadik.members.state import Member, absence_advice, as_document, presence, refusal
 from sadik.members.statistics import MembersStatistics
 from sadik.members.view import View
 from sadik.settings import Address
@@ -346,7 +346,8 @@ class Membership:
         """
         lacking = self._below(level, among or self.present())
         if unheard := [node for node, known in lacking.items() if known is None]:
-            raise Unavailable(f"{what} wait for word of the version of node {', '.join(unheard)}: it is down")
+            reason = f"{what} wait for word of the version of node {', '.join(unheard)}: it is down"
+            raise Unavailable(f"{reason}: {absence_advice(unheard, self.state.layout.names)}")
         if lacking:
             raise Unavailable(f"{what} need a newer version of Sadik on node {', '.join(lacking)}")
 

@@ -21,7 +21,7 @@ decision depends on a clock.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final, Literal
 
@@ -30,9 +30,10 @@ import msgspec
 from sadik.comms.messages import Packed
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, ProtocolError
-from sadik.ids import NodeId
+from sadik.ids import NodeId, node_of
 from sadik.members.layout_node import CAPACITY_MAX, LABEL, MEMBER_NAME
 from sadik.members.records import MEMBERS_MAX, NodeRecordTable
+from sadik.plurals import plural
 from sadik.settings import Address
 
 FORMER_MAX: Final = 32
@@ -146,6 +147,15 @@ def presence(member: Member, *, up: bool, down_ms: int) -> Presence:
     if up:
         return "alive"
     return "suspect" if down_ms < DEAD_AFTER_MS else "dead"
+
+
+def absence_advice(down: Iterable[NodeId], in_layout: Collection[NodeId]) -> str:
+    """Advice for an operator whose request is refused because some members or their processes are down."""
+    nodes = sorted({*map(node_of, down)})
+    them, command = plural(len(nodes), "it", "them"), f"`sadik remove {' '.join(nodes)}`"
+    if planned := [node for node in nodes if node in in_layout]:
+        return f"start {them}, or take {', '.join(planned)} out of the layout and run {command}"
+    return f"{plural(len(nodes), 'it is', 'they are')} not in the layout, so start {them} or run {command}"
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[Member])

@@ -244,6 +244,9 @@ def test_remove_ends_the_membership_of_a_dead_node(sadik, scripted):
     assert (ran.code, scripted.asked[0].json()) == (0, {"node": "n3"})
     assert "n2" in ran.out
     assert sadik("remove", "n3") == (1, "", "sadik: the layout has node n3\n")
+    scripted.on("POST", "/v1/members/remove", MEMBERS, MEMBERS, answer)
+    ran = sadik("remove", "n5", "n4", "n3")
+    assert ran == (1, "", "sadik: removed n5, n4, but not n3: the layout has node n3\n")
 
 
 def test_hints_shows_who_is_waited_for(sadik, scripted):

@@ -177,6 +177,7 @@ class OverviewService:
                     *site_findings(sites, nodes, zones),
                 ],
                 broken_links(self._node.batches.routes.choice.topology, by_name),
+                layout.before.names if layout.before else (),
             ),
             "layout": {
                 "version": layout.version,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -98,6 +98,7 @@ def troubles(
     exact: Sequence[Mapping[str, Any]] = (),
     of_buckets: Iterable[tuple[str, str, str]] = (),
     links: BrokenLinks = MappingProxyType({}),
+    leaving: Collection[str] = (),
 ) -> list[dict[str, str]]:
     """The findings as ``{"level", "text", "advice"}``, the worst first.
 
@@ -109,6 +110,7 @@ def troubles(
         replicas: The number of replicas of each key.
         exact: The exact buckets, as the overview lists them.
         of_buckets: The result of ``buckets.findings``.
+        leaving: The nodes of the previous layout, while their data is being rebalanced.
     """
     reports = {one["node"]: one["report"] for one in nodes if one["report"] is not None}
     found = [
@@ -117,7 +119,7 @@ def troubles(
         *_missing_quorums(nodes, reports),
         *_memory(reports),
         *_failures(reports),
-        *_down_nodes(nodes, links, limits.horizon_ms, now_ms),
+        *_down_nodes(nodes, links, leaving, limits.horizon_ms, now_ms),
         *_processes(nodes, reports),
         *_refills(reports),
         *of_buckets,
@@ -294,29 +296,51 @@ def _refusal_sentence(reads: float, writes: float) -> str:
 
 
 def _down_nodes(
-    nodes: Sequence[Mapping[str, Any]], links: BrokenLinks, horizon_ms: int, now_ms: int
+    nodes: Sequence[Mapping[str, Any]],
+    links: BrokenLinks,
+    leaving: Collection[str],
+    horizon_ms: int,
+    now_ms: int,
 ) -> Findings:
     down = [one["node"] for one in nodes if one["state"] != "alive" and not _down_processes(one)]
+    in_layout = {one["node"] for one in nodes if one["in_layout"]}
+    # Other nodes reach these, so a restart would not help.
+    running = {name for ends, refusal in links.items() if not refusal for name in ends}
+    # These have left the layout or never joined it. They store no writes, so their absence is no outage.
+    spares = [name for name in down if name not in in_layout and name not in leaving]
+    nodes = [one for one in nodes if one["node"] not in spares]
+    if stopped := [name for name in spares if name not in running]:
+        count = len(stopped)
+        yield (
+            "warning",
+            f"{_nodes(stopped)} {plural(count, 'is', 'are')} down and not in the layout, but still "
+            f"{plural(count, 'a member', 'members')}, which blocks bucket conversions",
+            f"Run `sadik remove {' '.join(stopped)}`, or restart {plural(count, 'it', 'them')} to join later",
+        )
+    down = [name for name in down if name not in spares]
     sites: dict[str, list[str]] = {}
     for one in nodes:
         sites.setdefault(one["zone"], []).append(one["node"])
     for site, names in sites.items():
         if {*names} <= {*down}:
             down = [name for name in down if name not in names]
-            are = plural(len(names), "is", "are")
+            steps = f"`sadik remove {' '.join(names)}`"
+            if planned := [name for name in names if name in in_layout]:
+                steps = f"`sadik leave {' '.join(planned)}`, commit, and run {steps}"
             yield (
                 "warning",
-                f"Site {site} is unreachable: {_listed(names)} {are} down or cut off",
+                f"Site {site} is unreachable: {_listed(names)} {plural(len(names), 'is', 'are')} down or cut "
+                "off",
                 "Check the network to the site first. Its nodes may still be taking writes that no other "
-                "site has, so replace them only if they are known to be lost",
+                f"site has. Only if it is lost for good, run {steps}",
             )
-    # Other nodes reach these, so a restart would not help.
-    running = {name for ends, refusal in links.items() if not refusal for name in ends}
     if down := [name for name in down if name not in running]:
+        command = "replace" if in_layout.intersection(down) else f"remove {' '.join(down)}"
         yield (
             "warning",
             f"{_nodes(down)} {plural(len(down), 'is', 'are')} down",
-            f"Restart {plural(len(down), 'it', 'them')}. If a node is permanently lost, use `sadik replace`",
+            f"Restart {plural(len(down), 'it', 'them')}. If a node is permanently lost, use "
+            f"`sadik {command}`",
         )
     for one in nodes:
         if one["state"] == "alive" and one["missing"]:

@@ -31,6 +31,7 @@ from sadik.features.keyspace.requests import NOTHING_DONE
 from sadik.ids import NodeId, node_of
 from sadik.members import levels
 from sadik.members.membership import Membership
+from sadik.members.state import absence_advice
 from sadik.members.view import View
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
@@ -505,8 +506,8 @@ class Conversions(Feature):
         """All members, because each of them may have clients. Raises ``Unavailable`` if one is down."""
         members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
-            advice = f"start it, or take it out of the layout and run `sadik remove {node_of(down[0])}`"
-            raise Unavailable(f"all nodes must take part, and {down[0]} cannot be reached: {advice}")
+            advice = absence_advice(down, self._members.view.layout.names)
+            raise Unavailable(f"all nodes must take part, and {', '.join(down)} cannot be reached: {advice}")
         return members
 
     def _check_own(self, name: bytes, own: Conversion) -> None:

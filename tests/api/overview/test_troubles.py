@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -222,6 +223,38 @@ def test_node_that_is_up_and_gives_no_report_is_named() -> None:
     assert told(nodes) == [
         ("warning", "Node n3 is not reporting its status: node n3 did not answer within 1000 ms"),
     ]
+
+
+def advised(down: dict[str, Any], leaving: tuple[str, ...] = (), **others: Any) -> list[str]:
+    """The findings with their advice, while n3 and any further nodes have been down for a week."""
+    nodes = well()
+    dead = nodes["n3"] | {"state": "dead", "missing": "no", "report": None, "since_ms": NOW_MS - 7 * DAY_MS}
+    nodes |= {name: dead | {"node": name} | fields for name, fields in {"n3": down, **others}.items()}
+    found = troubles(list(nodes.values()), {"waits_for": ""}, LIMITS, NOW_MS, leaving=leaving)
+    return [f"{one['text']}. {one['advice']}" for one in found]
+
+
+@pytest.mark.parametrize("zone", ["default", "ams"])
+def test_a_stopped_node_outside_the_layout_is_no_outage(zone: str) -> None:
+    """It has left without the final step, or has never joined."""
+    assert advised({"in_layout": False, "zone": zone}) == [
+        "Node n3 is down and not in the layout, but still a member, which blocks bucket conversions. "
+        "Run `sadik remove n3`, or restart it to join later"
+    ]
+
+
+def test_a_lost_site_gets_the_steps_that_are_left() -> None:
+    spare, site, _ = advised({"zone": "ams"}, n4={"zone": "ams", "in_layout": False})
+    assert "`sadik remove n4`" in spare
+    assert site.startswith("Site ams is unreachable: n3 is down or cut off")
+    assert site.endswith("run `sadik leave n3`, commit, and run `sadik remove n3`")
+
+
+@pytest.mark.parametrize(("zone", "text"), [("default", "Node n3 is down."), ("ams", "Site ams is")])
+def test_a_node_whose_data_is_still_being_rebalanced_is_missed(zone: str, text: str) -> None:
+    found = advised({"in_layout": False, "zone": zone}, leaving=("n3",))[0]
+    assert found.startswith(text)
+    assert re.findall(r"`(.+?)`", found) == ["sadik remove n3"]
 
 
 def test_spare_node_needs_no_quorum() -> None:

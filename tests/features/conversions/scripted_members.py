@@ -50,7 +50,7 @@ class Members:
         self.view = SimpleNamespace(
             me=0,
             nodes=NODES,
-            layout=SimpleNamespace(is_settled=True, mark=1),
+            layout=SimpleNamespace(is_settled=True, mark=1, names=NODES),
             targets=lambda n: SimpleNamespace(primaries=primaries),
             effective_n=lambda n: 3,
         )

@@ -120,6 +120,23 @@ async def test_a_conversion_that_cannot_begin_pauses_nobody(monkeypatch):
     assert members.trace == ""
 
 
+@pytest.mark.parametrize(
+    ("down", "advice"),
+    [
+        (["n4"], "it is not in the layout, so start it or run `sadik remove n4`"),
+        (["n3"], "start it, or take n3 out of the layout and run `sadik remove n3`"),
+        (["n3", "n4"], "start them, or take n3 out of the layout and run `sadik remove n3 n4`"),
+    ],
+)
+@in_virtual_time
+async def test_a_refusal_names_the_steps_that_are_left_for_each_absent_member(down, advice):
+    members = Members()
+    members.view.layout.names = NODES[:3]
+    members.up -= {*down}
+    with pytest.raises(Unavailable, match=f"{', '.join(down)} cannot be reached: {advice}; nothing"):
+        await members.convert()
+
+
 @in_virtual_time
 async def test_a_copy_needs_a_settled_layout():
     members = Members()
