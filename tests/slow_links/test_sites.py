@@ -157,6 +157,29 @@ def test_a_planned_change_of_home_keeps_one_order_among_all_sites():
     across(story, 4)
 
 
+@pytest.mark.parametrize("round_trip_ms", [1, 80])
+def test_a_bucket_with_keys_gets_other_replicas_and_a_home_in_one_change(round_trip_ms):
+    """The rebalancing interrupts the anti-entropy that the new home needs."""
+
+    async def story(sites):
+        await (await sites.connect("n1"))("MSET", *KEYS)
+        await sites.set_bucket(n={"z0": 2, "z1": 2}, home="z0", **LOCAL)
+        assert await (await sites.connect("n3"))("MGET", *KEYS[::2]) == KEYS[1::2]
+
+    at_distance(round_trip_ms, story, nodes=6, zones=3)
+
+
+def test_a_change_that_fails_after_its_new_n_is_committed_says_so():
+    async def story(sites):
+        await (await sites.connect("n1"))("MSET", *KEYS)
+        sites.cluster.nodes["n1"].node.exchange.compare_with_live = lambda timeout_ms: asyncio.sleep(0, False)
+        change = b'{"n": {"z0": 2, "z1": 2}, "w": "local", "home": "z0"}'
+        problem = (await sites.request("n1", "PATCH", "/v1/buckets/0", change)).document
+        assert (problem["outcome"], "n has changed to z0=2,z1=2" in problem["detail"]) == ("unknown", True)
+
+    across(story, 4)
+
+
 def test_the_next_site_takes_over_a_lost_home_and_gives_it_back():
     async def story(sites):
         await sites.set_bucket(n=copies(2), home="z0", **LOCAL)

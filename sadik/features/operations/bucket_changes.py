@@ -103,9 +103,10 @@ class BucketChanges(PropertyChanges):
             return
         self._check(known, properties)
         self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
-        if await self._resize(known, properties.n):
-            await self._conversions.wait_for_move()
-        await self._conversions.run(bucket, properties)
+        async with self._resizing(known, properties.n) as is_resized:
+            if is_resized:
+                await self._conversions.wait_for_move()
+            await self._conversions.run(bucket, properties)
 
     async def _store_properties(self, bucket: bytes, properties: BucketProperties) -> None:
         known = self._buckets.get(bucket)

@@ -46,8 +46,7 @@ class PropertyChanges:
         """
         known = self._buckets.get(bucket)
         self._check(known, properties)
-        await self._resize(known, properties.n)
-        async with self._catching_up(known, properties):
+        async with self._resizing(known, properties.n), self._catching_up(known, properties):
             await self._store_properties(bucket, properties)
 
     def _check(self, bucket: Bucket, properties: BucketProperties) -> None:
@@ -72,6 +71,19 @@ class PropertyChanges:
                 f"bucket {repr(bucket)[1:]} would have no replicas with n={copies}, "
                 "because all of these nodes are joining or leaving"
             )
+
+    @asynccontextmanager
+    async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[bool]:
+        """Change N before the other properties. A failure of the block then says that N has changed."""
+        is_resized = await self._resize(bucket, n)
+        try:
+            yield is_resized
+        except (InvalidRequest, Unavailable) as error:
+            if not is_resized:
+                raise
+            reason = str(error).partition(";")[0]
+            text = f"n has changed to {n}, but the rest has failed: {reason}; repeat it after the rebalancing"
+            raise Unavailable(text, maybe_applied=True) from error
 
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
         """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move."""

@@ -52,6 +52,8 @@ PAUSE_MS: Final = 500
 """
 CALL_TIMEOUT_MS: Final = 10_000
 ERRORS_KEPT: Final = 8
+_REPEAT_S: Final = 15
+"""``compare_with_live`` begins no further round after this time, so that its caller gets an answer."""
 _LOSSES_CHECK_MS: Final = 60_000
 """The interval between two checks for lost hints, if periodic rounds are switched off."""
 
@@ -203,11 +205,23 @@ class Exchanges(BackgroundWorker):
         self._wake.set()
 
     async def compare_with_live(self, timeout_ms: int) -> bool:
-        """Run a whole round now. Returns whether it has compared everything with every node that is up."""
-        begun = self.rounds_begun
-        self.repair(None)
-        await until(lambda: self.last_with_live > begun or not (self._running or self._wanted), timeout_ms)
-        return self.last_with_live > begun
+        """Run a whole round now. Returns whether it has compared everything with every node that is up.
+
+        A round is repeated for some seconds if Merkle trees were still being built, or if a step of a
+        rebalancing interrupted it. Both happen just after a bucket's N has changed.
+        """
+        begun, now_s = self.rounds_begun, asyncio.get_running_loop().time
+        end_s = now_s() + _REPEAT_S
+        while True:
+            mark = self._view and self._view.layout.mark
+            self.repair(None)
+            await until(
+                lambda: self.last_with_live > begun or not (self._running or self._wanted), timeout_ms
+            )
+            is_transient = self._round.unbuilt or mark != (self._view and self._view.layout.mark)
+            if self.last_with_live > begun or not is_transient or now_s() > end_s:
+                return self.last_with_live > begun
+            await asyncio.sleep(PAUSE_MS / 1000)
 
     def repair_record(self, digest: bytes) -> None:
         """Ask the other replicas for an unreadable record now."""
