@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 import click
@@ -22,6 +22,7 @@ from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.backoff import Backoff
 from sadik.env.clock import SystemClock
+from sadik.ids import NodeId, node_of
 from sadik.plurals import counted, plural
 
 _POLL_S: Final = 0.2
@@ -30,6 +31,8 @@ _GRACE_S: Final = 10.0
 """The time that an answer may take beyond the requested wait."""
 _REPAIR_PAUSES: Final = Backoff(200, 5000)
 """The pauses before partitions with unbuilt Merkle trees are compared again."""
+_LINK_ROUNDS: Final = 5
+"""A repair is repeated this often while running nodes lack a link, which takes about six seconds."""
 _BUILD_PATIENCE_S: Final = 300.0
 """A repair gives up if no further tree is built for this time."""
 # A commit asks a majority of the nodes, and may have to wait for the timeouts of dead ones.
@@ -368,9 +371,12 @@ def repair(session: CliSession, partition: int | None, everywhere: bool) -> int:
     --all repairs every node. After startup a node must build its Merkle trees, and the command waits until
     they are ready. Exits with 1 if some replicas could not be compared.
     """
-    documents = _show_each(
-        session, everywhere, lambda remote: asyncio.run(_repair(session, remote, partition)), tables.repair
-    )
+    running = session.everybody().keys() if everywhere else ()
+
+    def ask(remote: Remote) -> Document:
+        return asyncio.run(_repair(session, remote, partition, running))
+
+    documents = _show_each(session, everywhere, ask, tables.repair)
     if partition is not None and not any(document["partitions_total"] for document in documents):
         session.note(
             f"this node has nothing to compare in partition {partition}; --all asks every node", "yellow"
@@ -400,15 +406,28 @@ def _show_each(
     return documents
 
 
-async def _repair(session: CliSession, remote: Remote, partition: int | None) -> Document:
+def _lacks_link(error: str, running: Collection[str]) -> bool:
+    """Whether an error of a repair says that a running node is not connected, as just after its start."""
+    node, _, reason = error.partition(": ")
+    return node_of(NodeId(node)) in running and reason.endswith(("is down", "cannot be reached"))
+
+
+async def _repair(
+    session: CliSession, remote: Remote, partition: int | None, running: Collection[str]
+) -> Document:
     """Run rounds of repair until all Merkle trees were compared, and return the sums."""
     clock = SystemClock()
     changed_ns, rounds, least = clock.monotonic_ns(), 1, 0
     document = await _follow(session, remote, partition)
-    while (unbuilt := document.get("partitions_unbuilt")) and not document.get("errors"):
-        if not least:
-            session.note(f"waiting until the trees of {counted(unbuilt, 'partition')} are built")
-        if not least or unbuilt < least:
+    while True:
+        if errors := document.get("errors"):
+            if rounds > _LINK_ROUNDS or not all(_lacks_link(error, running) for error in errors):
+                break
+        elif not (unbuilt := document.get("partitions_unbuilt")):
+            break
+        elif not least or unbuilt < least:
+            if not least:
+                session.note(f"waiting until the trees of {counted(unbuilt, 'partition')} are built")
             changed_ns, least = clock.monotonic_ns(), unbuilt
         elif clock.monotonic_ns() - changed_ns > _BUILD_PATIENCE_S * 1e9:
             break

@@ -374,3 +374,26 @@ def test_a_partition_that_the_node_does_not_hold_is_not_called_repaired(sadik, s
     scripted.on("GET", "/v1/members", {"members": members})
     ran = sadik("repair", "--partition", "7", "--all")
     assert (ran.code, ran.out.splitlines()[2][:3], other.asked[0].json()) == (0, "n2:", {"partition": 7})
+
+
+@pytest.mark.parametrize(
+    ("error", "times", "code", "rounds"),
+    [
+        ("n2: node n2 cannot be reached", 2, 0, 3),
+        ("n2~2: is down", 1, 0, 2),
+        ("n2: is down", 99, 1, 6),
+        ("n3: is down", 1, 1, 1),
+        ("n2: the disk is full", 1, 1, 1),
+    ],
+)
+def test_repair_of_all_waits_for_the_links_of_a_node_that_has_just_started(
+    sadik, scripted, other, monkeypatch, error, times, code, rounds
+):
+    monkeypatch.setattr(cluster, "_REPAIR_PAUSES", cluster.Backoff(1, 1))
+    nodes = {"n1": scripted, "n2": other}
+    members = [{**MEMBERS["members"][0], "node": name, "http": node.address} for name, node in nodes.items()]
+    scripted.on("GET", "/v1/members", {"members": members})
+    scripted.on("POST", "/v1/repair", *[{**REPAIRED, "errors": [error]}] * times, REPAIRED)
+    other.on("POST", "/v1/repair", REPAIRED)
+    assert sadik("repair", "--all").code == code
+    assert [request.method for request in scripted.asked].count("POST") == rounds
