@@ -451,7 +451,8 @@ def _disks(reports: Mapping[str, Any]) -> Findings:
             yield (
                 "warning",
                 f"Node {name} has found {records}: its disk may be failing",
-                "They are repaired from other replicas. Check the disk, and replace it if the count grows",
+                "They are repaired from other replicas. Check the disk, and replace it if the count grows. A "
+                "restart resets the count",
             )
 
 
