@@ -290,6 +290,41 @@ def test_a_new_site_gets_each_byte_across_the_link_once():
     across(story, 4)
 
 
+async def commit_leave(sites, name):
+    change = b'{"action": "leave", "node": "%s"}' % name.encode()
+    version = (await sites.request("n1", "POST", "/v1/layout/stage", change)).document["version"]
+    assert (
+        await sites.request("n1", "POST", "/v1/layout/commit", b'{"version": %d}' % version)
+    ).status == 200
+    await asyncio.sleep(10)
+
+
+def test_a_retired_site_that_is_switched_off_is_no_outage():
+    async def story(sites):
+        await (await sites.connect("n1"))("SET", "cart", "milk")
+        await commit_leave(sites, "n2")
+        sites.cluster.nodes["n2"].kill()
+        await asyncio.sleep(5)
+        text = await findings(sites)
+        assert ("Site z1" in text, "Run `sadik remove n2`" in text) == (False, True)
+        assert (await sites.request("n1", "POST", "/v1/members/remove", b'{"node": "n2"}')).status == 200
+        await sites.set_bucket(together=True)
+        assert "n2" not in await findings(sites)
+
+    across(story, 3)
+
+
+def test_a_rebalancing_of_a_strongly_consistent_bucket_names_the_dead_node_that_it_waits_for():
+    async def story(sites):
+        await sites.set_bucket(consistent=True)
+        sites.cluster.nodes["n4"].kill()
+        await asyncio.sleep(3)
+        await commit_leave(sites, "n2")
+        assert "blocked: node n4 is down, and does not have all of its data yet" in await findings(sites)
+
+    across(story, 4, 0)
+
+
 def test_the_doctor_names_a_cut_off_site_and_its_backlog():
     async def story(sites):
         await sites.set_bucket(n=copies(2), **LOCAL)

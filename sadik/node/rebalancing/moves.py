@@ -175,11 +175,9 @@ class MoveService(BackgroundWorker):
                 await self._fetch(layout)
             if self._fetched_mark != layout.mark:
                 return _POLL_S
-            self.waits = ""
             self._members.report(layout.mark, is_whole=True)
-            if lacking := self._incomplete_node(layout):
-                if not self._members.view.up[self._members.view.nodes.index(lacking)]:
-                    self.waits = f"node {lacking} is down, and does not have all of its data yet"
+            self.waits = self._stopped_receiver(layout)
+            if self._incomplete_nodes(layout):
                 return _POLL_S
         # The view that follows wakes this loop; that of a large layout takes a while.
         self._members.advance(layout)
@@ -200,12 +198,15 @@ class MoveService(BackgroundWorker):
     def _changes(self, layout: Layout) -> list[CopiesChange]:
         return changes_of(layout, self._buckets.copies())
 
-    def _incomplete_node(self, layout: Layout) -> NodeId:
-        """A node that has not fetched all of its new partitions yet, or ``""``."""
+    def _incomplete_nodes(self, layout: Layout) -> list[NodeId]:
+        """The nodes that have not fetched all of their new partitions yet."""
         getting = {node for one in self._changes(layout) for node in incoming(layout, one)}
-        reports = self._members.reports
-        lacking = (node for node in sorted(getting) if not reports.is_whole(node, layout.mark))
-        return next(lacking, NodeId(""))
+        return [node for node in sorted(getting) if not self._members.reports.is_whole(node, layout.mark)]
+
+    def _stopped_receiver(self, layout: Layout) -> str:
+        """Describe a node that blocks the rebalancing because it is down; ``""`` if there is none."""
+        down = [node for node in self._incomplete_nodes(layout) if node in self._members.view.down]
+        return f"node {down[0]} is down, and does not have all of its data yet" if down else ""
 
     def is_over(self) -> bool:
         """Whether the layout is settled, and all other members have completed their cleanup."""
@@ -327,7 +328,8 @@ class MoveService(BackgroundWorker):
                     self._incomplete_reasons = {layout.mark: why}
                     return
         if why := self._blocker():
-            self._incomplete_reasons = {layout.mark: why}
+            # A strongly consistent bucket waits for its new replicas, and the operator needs the cause.
+            self._incomplete_reasons = {layout.mark: self._stopped_receiver(layout) or why}
             return
         self._fetched_mark = layout.mark
 
