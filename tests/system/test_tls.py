@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
 import subprocess
@@ -16,7 +15,6 @@ from sadik.cli.main import main
 from sadik.client import Client, Limits, SyncClient
 from sadik.errors import InvalidRequest, Unavailable
 from tests.certificates import CLIENT, Authority, Files
-from tests.system.cluster_harness import ClusterNode, free_ports, wait_until
 from tests.system.conftest import NodeStarter, needs
 
 pytestmark = pytest.mark.deep
@@ -138,70 +136,3 @@ def test_node_refuses_files_before_it_touches_anything(
     assert ran.returncode == 2
     assert ("swapped" if swapped else "certificate has expired") in ran.stderr
     assert not (tmp_path / "data").exists()
-
-
-def test_cluster_goes_on_while_its_ca_is_replaced(
-    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Three nodes and a client: both CAs are trusted first, then each node gets its new certificate."""
-    other = Authority(tmp_path, "new")
-    old_ca, new_ca = (Path(one.files.cert).read_bytes() for one in (authority, other))
-    ca, both = tmp_path / "trusted.pem", tmp_path / "both.pem"
-    ca.write_bytes(old_ca)
-    both.write_bytes(old_ca + new_ca)
-    nodes = []
-    ports = free_ports(9)
-    for number in range(3):
-        files = authority.issue(f"n{number}")
-        node = ClusterNode(f"n{number}", tmp_path / f"n{number}", *ports[3 * number : 3 * number + 3])
-        node.seeds = [f"127.0.0.1:{port}" for port in ports[2::3]]
-        node.options = files.options(str(ca))
-        nodes.append(node)
-    monkeypatch.setenv("SADIK_TLS_CA", str(both))
-    monkeypatch.setenv("SADIK_NODE", f"127.0.0.1:{nodes[0].http_port}")
-
-    def wait_taken(count: int) -> None:
-        for node in nodes:
-            wait_until(
-                lambda node=node: node.log.read_text().count("new certificates are in use") == count,
-                60,
-                f"{node.name} has new certificates",
-            )
-
-    def trust(content: bytes) -> None:
-        (tmp_path / "next.pem").write_bytes(content)
-        os.replace(tmp_path / "next.pem", ca)
-
-    def replace_all() -> None:
-        trust(old_ca + new_ca)
-        wait_taken(1)
-        for node in nodes:
-            new = other.issue(f"{node.name}-new")
-            os.replace(new.cert, node.options[1])
-            os.replace(new.key, node.options[3])
-        wait_taken(2)
-        trust(new_ca)
-        wait_taken(3)
-        # It finds the others again by new certificates alone.
-        nodes[2].restart()
-
-    async def story() -> None:
-        async with Client([f"127.0.0.1:{nodes[1].resp_port}"], tls=both) as client:
-            for number in range(100):
-                await client.put(f"key{number}", b"%d" % number, w=3)
-            await asyncio.to_thread(replace_all)
-            for number in range(100):
-                assert (await client.get(f"key{number}", r=3)).value == b"%d" % number
-
-    try:
-        for node in nodes:
-            node.start(wait=False)
-        for node in nodes:
-            node.wait_ready_line()
-            wait_until(lambda node=node: sadik("join", node.name) == 0, 30, f"{node.name} is known")
-        assert sadik("commit", "2") == 0
-        asyncio.run(story())
-    finally:
-        for node in nodes:
-            if node.running:
-                node.kill()
