@@ -172,8 +172,8 @@ ALERTS: Final = (
         "sadik_members - sadik_members_live > 0",
         "10m",
         f"{_NODE} cannot reach {{{{ $value }}}} of the cluster's members",
-        "Find them with sadik members, and restart or replace them. If only some nodes report this, check "
-        "for a network partition",
+        "Find them with sadik members, and restart, replace or remove them. If only some nodes report this, "
+        "check for a network partition",
     ),
     Alert(
         "SadikProcessDown",

@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} of the cluster's members"
-          description: "Find them with sadik members, and restart or replace them. If only some nodes report this, check for a network partition"
+          description: "Find them with sadik members, and restart, replace or remove them. If only some nodes report this, check for a network partition"
       - alert: SadikProcessDown
         expr: "max by (instance) (sadik_processes - sadik_processes_live) > 0"
         for: 5m
