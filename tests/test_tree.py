@@ -87,6 +87,7 @@ EVENT_LOOP_FILES = (
     "node/barrier.py",
     "node/takeover/service.py",
     "node/coordinator/policy_selector.py",
+    "node/coordinator/prefetch.py",
     "node/coordinator/waking.py",
     "node/keyspace/failback.py",
     "node/keyspace/pauses.py",

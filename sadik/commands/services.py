@@ -24,13 +24,13 @@ from sadik.node.barrier import Barrier
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.contexts import Contexts
+from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
-from sadik.node.replica.prefetch import Prefetcher
 from sadik.node.takeover.service import Takeover
 
 if TYPE_CHECKING:

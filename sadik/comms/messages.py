@@ -149,7 +149,7 @@ class Kind(IntEnum):
     NEWER = 69
     """Asks how many keys of a backup have changed since (``features/backups/newer_keys.py``)."""
     PREFETCH = 70
-    """Digests of records to load into the page cache before the reply (``node/replica/prefetch.py``)."""
+    """Digests of records to load into the page cache before the reply (``node/coordinator/prefetch.py``)."""
 
     LISTEN = 80
     """The sender has subscribers of channels and wants what is published (``api/resp/pubsub.py``)."""

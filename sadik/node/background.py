@@ -20,7 +20,7 @@ from sadik.env.clock import Clock
 from sadik.env.worker import Done, Work
 from sadik.errors import SadikError
 from sadik.node.pace import Pace
-from sadik.storage.cold_reads import ColdRead, ColdReads
+from sadik.storage.cold_reads import WAITS_MAX, ColdRead, ColdReads
 
 log = logging.getLogger("sadik.background")
 
@@ -138,7 +138,7 @@ class _JobWorker(BackgroundWorker):
                 more = self._cold_reads.run_step(job.step)
             except ColdRead as cold:
                 job.pace.count(self._now_ns() - began_ns)
-                await self._cold_reads.wait(cold)
+                await result_of(partial(self._cold_reads.fetch, cold))
                 continue
             took_ns = self._now_ns() - began_ns
             status.steps += 1
@@ -190,3 +190,13 @@ async def wait_all(work: Iterable[Awaitable[_Result]]) -> list[_Result]:
             raise outcome
         results.append(outcome)
     return results
+
+
+async def read_cached(cold_reads: ColdReads, read: Callable[[], _Result]) -> _Result:
+    """Repeat a read until its data is in the page cache. No other task runs between that and the return."""
+    for _ in range(WAITS_MAX):
+        try:
+            return cold_reads.attempt(read)
+        except ColdRead as cold:
+            await result_of(partial(cold_reads.fetch, cold))
+    return read()

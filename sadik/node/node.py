@@ -36,6 +36,7 @@ from sadik.node.coordinator.coordinator import Coordinator
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.coordinator.forwards import ForwardService
 from sadik.node.coordinator.older_nodes import OlderNodes
+from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.request_batcher import RequestBatcher
 from sadik.node.coordinator.routing import Routing
@@ -72,7 +73,6 @@ from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
 from sadik.node.repair.oversized import OversizedSets
 from sadik.node.repair.pushes import push
-from sadik.node.replica.prefetch import Prefetcher
 from sadik.node.replica.service import ReplicaService
 from sadik.node.room import UsageMeter
 from sadik.node.takeover.handing_over import HandOver

@@ -15,7 +15,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from sadik.env.awaiting import result_of
 from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache
 from sadik.env.worker import Done, Work
 from sadik.kernels.buffers import Buffer
@@ -134,7 +133,7 @@ class ColdReads:
         self.fetched = 0
         self._segments, self._check = segments, check
         self._compute: Callable[[Work, Done], None] | None = None
-        self._queue: list[tuple[ColdRead, Callable[[], object]]] = []
+        self._queue: list[tuple[ColdRead, Callable[[None], object]]] = []
         self._running = 0
         self._is_in_step = False
         self._expiring: list[Residency] = []
@@ -175,7 +174,7 @@ class ColdReads:
 
     def require(self, digests: Buffer) -> None:
         """Raise ``ColdRead`` if a read of some packed digests would. A bulk read trusts no bitmap."""
-        for segment in self._segments() if len(digests) > _BULK_BYTES else ():
+        for segment in self._segments() if len(memoryview(digests)) > _BULK_BYTES else ():
             segment.expire()
         self._check(digests)
         self.raise_missing()
@@ -196,15 +195,6 @@ class ColdReads:
         finally:
             self.defers = before
 
-    async def read(self, read: Callable[[], _Result]) -> _Result:
-        """Repeat ``attempt`` until it succeeds. No other task runs between its success and the return."""
-        for _ in range(WAITS_MAX):
-            try:
-                return self.attempt(read)
-            except ColdRead as cold:
-                await self.wait(cold)
-        return read()
-
     def run_step(self, step: Callable[[], bool]) -> bool:
         """Run the step of a background job. Only its reads through ``in_step`` raise ``ColdRead``."""
         self._is_in_step = True
@@ -224,13 +214,7 @@ class ColdReads:
         """True if so many fetches wait for the disk that optional ones should be dropped."""
         return len(self._queue) >= _QUEUED_MAX
 
-    async def wait(self, cold: ColdRead) -> None:
-        def start(done: Callable[[None], None]) -> None:
-            self.fetch(cold, partial(done, None))
-
-        await result_of(start)
-
-    def fetch(self, cold: ColdRead, done: Callable[[], object] = bool) -> None:
+    def fetch(self, cold: ColdRead, done: Callable[[None], object] = bool) -> None:
         """Bring the data of a ``ColdRead`` into the page cache, and then call ``done``."""
         self.fetched += len(cold.digests)
         self._queue.append((cold.with_traceback(None), done))
@@ -247,7 +231,8 @@ class ColdReads:
             for message in messages:
                 serve([message])
         elif not self.is_saturated:
-            self.fetch(cold, partial(serve, [*messages]))
+            [message] = messages
+            self.fetch(cold, lambda _: serve([message]))
 
     def _fetch_queued(self) -> None:
         if self._queue and self._running < _THREADS and self._compute is not None:
@@ -256,7 +241,9 @@ class ColdReads:
             views = [span.view for cold, _ in fetches for span in cold.spans]
             self._compute(partial(self.page_cache.load, views, True), partial(self._on_fetched, fetches))
 
-    def _on_fetched(self, fetches: list[tuple[ColdRead, Callable[[], object]]], _: OSError | None) -> None:
+    def _on_fetched(
+        self, fetches: list[tuple[ColdRead, Callable[[None], object]]], _: OSError | None
+    ) -> None:
         self._running -= 1
         self._fetch_queued()
         for cold, done in fetches if self._compute else ():
@@ -264,7 +251,7 @@ class ColdReads:
             for segment, offset, view in cold.spans:
                 segment.note_cached(offset, len(view))
             try:
-                done()
+                done(None)
             except Exception:
                 # The other readers of this fetch must still go on.
                 _logger.exception("a read failed after its fetch")

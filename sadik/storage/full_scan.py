@@ -78,7 +78,10 @@ class LogScan:
         log = self._log
         if not self._found:
             if (found := next(self._search, None)) is None:
-                return None
+                if not self._keys_left():
+                    return None
+                # An exception has ended the search.
+                self._search, found = self._find_keys(), []
             self._found = found
             log.cold_reads.raise_missing()
         digests = self._found[:count]

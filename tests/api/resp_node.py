@@ -30,6 +30,7 @@ from sadik.features.access.users import Account
 from sadik.metrics.registry import Registry
 from sadik.node.data.records import Record
 from sadik.node.environment import Environment
+from sadik.node.maintenance import Compaction
 from sadik.settings import Address
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS, SeededEntropy
@@ -525,3 +526,8 @@ def node_in_thread() -> Iterator[str]:
     finally:
         told["loop"].call_soon_threadsafe(told["over"].set)
         thread.join()
+
+
+def compact(node):
+    """One step of compaction; True if there is more to do."""
+    return Compaction(node.engine, node.sync, node.admission, 0, node.config.storage.segment_bytes_max).step()

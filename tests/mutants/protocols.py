@@ -34,7 +34,7 @@ PROTOCOLS = {
         "features/keyspace/test_*conversion*.py api/test_spare_buckets.py",
     ),
     "cold-reads": Protocol(
-        "storage/cold_reads.py storage/full_scan.py node/full_scans.py node/replica/prefetch.py",
+        "storage/cold_reads.py storage/full_scan.py node/full_scans.py node/coordinator/prefetch.py",
         "storage/test_full_scan.py node/data/test_trees.py node/test_cold_reads.py",
         "node/garbage_collection/test_full_scan.py node/test_wiring.py",
     ),

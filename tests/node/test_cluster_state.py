@@ -10,7 +10,7 @@ from sadik.members.persistence import ALIVE, LAYOUT, STAGED
 from sadik.node.cluster_state import ClusterState
 from sadik.node.directory import DataDirectory
 from sadik.node.identity import FROM_BACKUP
-from sadik.node.maintenance import compact
+from sadik.node.maintenance import Compaction
 from sadik.storage.memory_engine import MemoryEngine
 from sadik.storage.service import SyncService
 from tests.clocks import HandClock
@@ -42,7 +42,9 @@ def test_only_layouts_are_synced_at_once(name):
 @pytest.mark.parametrize("wants_sync", [False, True])
 def test_compaction_continues_after_the_sync_of_its_output(wants_sync):
     sync = Mock()
-    assert compact(Mock(maintain=lambda size: False, wants_sync=wants_sync), sync) == wants_sync
+    engine, admission = Mock(maintain=lambda size: False, wants_sync=wants_sync), Mock()
+    admission.clock.monotonic_ns.return_value = 0
+    assert Compaction(engine, sync, admission, 0, 1 << 20).step() == wants_sync
     assert sync.sync_soon.called == wants_sync
 
 

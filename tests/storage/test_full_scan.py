@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import Mock
 
 import pytest
 
@@ -79,3 +80,15 @@ def test_a_damaged_record_is_returned_as_unreadable(damage):
     found = {entry.digest: entry.value is None for entry in pages(engine.full_scan())}
     assert found == {digest(number): number == 8 and damage != "file" for number in range(COUNT)}
     assert engine.losses == (damage != "file")
+
+
+def test_a_scan_returns_the_remaining_keys_after_an_error(monkeypatch):
+    engine = open_log(SimFiles(), segment_bytes=4096)
+    for number in range(50):
+        engine.put(digest(number), b"name", bytes(200), 1)
+    scan = engine.full_scan()
+    monkeypatch.setattr(full_scan, "walk", Mock(side_effect=MemoryError))
+    with pytest.raises(MemoryError):
+        list(pages(scan))
+    monkeypatch.undo()
+    assert sorted(entry.digest for entry in pages(scan)) == sorted(map(digest, range(50)))

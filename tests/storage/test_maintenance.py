@@ -6,10 +6,9 @@ import asyncio
 
 import pytest
 
-from sadik.node.maintenance import compact
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
-from tests.api.resp_node import OK, HandWorker, command, configuration, start_world
+from tests.api.resp_node import OK, HandWorker, command, compact, configuration, start_world
 from tests.clocks import HandClock
 
 
@@ -36,7 +35,7 @@ def test_garbage_does_not_pile_up(mode: str) -> None:
         for number in range(100):
             client.send(command(b"SET", b"k%d" % (number % 7), bytes(8000)) * 10)
             assert await client.wait(10 * number + 10) == [OK] * (10 * number + 10)
-            while compact(world.node.engine, world.node.sync):
+            while compact(world.node):
                 steps += 1
                 await world.settle()
                 assert steps < 5000

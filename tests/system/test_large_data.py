@@ -17,14 +17,14 @@ def log_bytes(node):
     return node.metric("sadik_storage_stored_bytes")
 
 
-@pytest.mark.parametrize("keys", [60_000, pytest.param(1_500_000, marks=pytest.mark.torture)])
+@pytest.mark.parametrize("keys", [150_000, pytest.param(1_500_000, marks=pytest.mark.torture)])
 def test_a_start_reads_the_data_about_once_although_the_page_cache_holds_a_quarter(tmp_path, keys):
     with Cluster.form(tmp_path, 2) as cluster:
         first, node = cluster.nodes
         for start in range(0, keys, 500):
             words = [word for number in range(start, start + 500) for word in (b"%d" % number, bytes(200))]
-            assert first.command(b"MSET", *words) == b"+OK\r\n"
-        assert first.command(b"SET", b"mortal", b"1", b"EX", b"3600") == b"+OK\r\n"
+            assert first.command(b"MSET", *words) == b"+OK"
+        assert first.command(b"SET", b"mortal", b"1", b"EX", b"3600") == b"+OK"
         size = log_bytes(node)
         node.stop()
         drop_from_page_cache(node.directory)
@@ -56,7 +56,7 @@ def test_a_start_reads_the_data_about_once_although_the_page_cache_holds_a_quart
 
 def test_a_thread_fetches_cold_keys(node):
     keys = [b"%d" % number for number in range(200)]
-    assert set(node.pipeline([(b"SET", key, key * 4000) for key in keys])) == {b"+OK\r\n"}
+    assert set(node.pipeline([(b"SET", key, key * 4000) for key in keys])) == {b"+OK"}
     expected = node.pipeline([(b"GET", key) for key in keys])
     drop_from_page_cache(node.directory, node.pid)
     # Until the node's bitmaps expire, it takes the pages for cached.
@@ -71,10 +71,13 @@ def test_a_thread_fetches_cold_keys(node):
 
 
 def test_writers_slow_down_before_compaction_falls_behind(start_node):
-    node = start_node("--segment-bytes-max", "1MiB", "--compaction-bytes-per-second", "1MiB")
+    node = start_node(
+        *("--segment-bytes-max", "1MiB", "--value-bytes-max", "64KiB", "--set-bytes-max", "256KiB"),
+        *("--compaction-bytes-per-second", "1MiB"),
+    )
     value, count, peak = os.urandom(16_000), 2000, 0.0
     for turn in range(12 * 4):
         keys = [b"%d" % ((turn * 500 + at) * 7919 % count) for at in range(500)]
-        assert set(node.pipeline([(b"SET", key, value) for key in keys], depth=20)) == {b"+OK\r\n"}
+        assert set(node.pipeline([(b"SET", key, value) for key in keys], depth=20)) == {b"+OK"}
         peak = max(peak, log_bytes(node))
     assert peak < 2.5 * count * len(value)

@@ -19,6 +19,7 @@ import numpy as np
 from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import BULK, Kind, Packed, Unsigned
 from sadik.comms.peers import Peers
+from sadik.env.awaiting import result_of
 from sadik.errors import (
     CorruptRecord,
     InternalError,
@@ -254,7 +255,7 @@ class CollectionReader(Feature):
                     found, state = cold_reads.attempt(steps.__next__)
                     if state is True:
                         return found
-                    await (cold_reads.wait(state) if state else asyncio.sleep(0))
+                    await (result_of(partial(cold_reads.fetch, state)) if state else asyncio.sleep(0))
             finally:
                 del self._loading[named.digest]
                 done.set_result(None)

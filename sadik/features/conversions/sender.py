@@ -26,6 +26,7 @@ from sadik.features.conversions.messages import Check, ConvertReply, Fetch, Orde
 from sadik.ids import NodeId
 from sadik.kernels import digest, packets, replica
 from sadik.members.view import View
+from sadik.node.background import read_cached
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data import pages
 from sadik.node.data.items import EXCHANGE, Item, key_bytes
@@ -180,7 +181,7 @@ class CopySender:
         ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
         now_ns = self._store.clock.monotonic_ns
         while ranges:
-            began_ns, page = await self._store.cold_reads.read(partial(self._timed_read, ranges))
+            began_ns, page = await read_cached(self._store.cold_reads, partial(self._timed_read, ranges))
             covered, ranges = _split(ranges, page.last)
             size = take(page, covered)
             self._pace.count(now_ns() - began_ns, size, share_min=SHARE_MIN)

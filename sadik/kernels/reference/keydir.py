@@ -1,3 +1,4 @@
+# This file has over 600 lines because it also documents the native kernel.
 """The log engine's index: finds and reads the newest record of each digest. A key takes 36 to 41 bytes.
 
 The keydir also holds the maps of the segments, so one call looks up, checks bounds and both CRCs, compares

@@ -21,11 +21,11 @@ from sadik.kernels import digest
 from sadik.node.coordinator.batches import TICK_MS, Batches
 from sadik.node.coordinator.flight import Flight
 from sadik.node.coordinator.older_nodes import OlderNodes
+from sadik.node.coordinator.prefetch import Prefetcher
 from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.updates import News
 from sadik.node.data.store import Store
 from sadik.node.quorums.options import RequestOptions
-from sadik.node.replica.prefetch import Prefetcher
 from sadik.storage.cold_reads import ColdRead
 
 _BATCH_REQUESTS_MAX: Final = 1024

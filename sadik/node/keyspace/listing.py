@@ -26,6 +26,7 @@ from sadik.errors import InvalidRequest, ProtocolError, Unavailable
 from sadik.ids import NodeId
 from sadik.kernels import typed, versions
 from sadik.members.view import NOBODY, View
+from sadik.node.background import read_cached
 from sadik.node.buckets.registry import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.data.items import HashedKey, digest_in_bucket
@@ -291,7 +292,7 @@ class BucketLister:
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         bucket = self._buckets.get(request.bucket)
-        scan, read_cached = self._store.engine.scan, self._store.cold_reads.read
+        scan, cached = self._store.engine.scan, partial(read_cached, self._store.cold_reads)
         found: Found = {}
         gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
         looked = read = size = steps = 0
@@ -299,13 +300,13 @@ class BucketLister:
             is_full = False
             while True:
                 wanted = _STEP_KEYS if is_full else min(_STEP_KEYS, request.count - len(found))
-                page = await read_cached(partial(scan, after, last, wanted, _STEP_BYTES, bucket.space))
+                page = await cached(partial(scan, after, last, wanted, _STEP_BYTES, bucket.space))
                 names = sum([len(entry.name) for entry in page])
                 if size + names > PAGE_BYTES:
                     page = page[: max(1, len(page) * (PAGE_BYTES - size) // max(1, names))]
                 gaps = max([gaps, *(self._gap_at(entry.digest) for entry in page if entry.value is None)])
                 select = _keys_with_values if request.with_hidden else self._existing_keys
-                living = await read_cached(partial(select, bucket, page))
+                living = await cached(partial(select, bucket, page))
                 found |= living
                 looked += len(page)
                 read += sum([len(entry.value or b"") for entry in page])
@@ -328,7 +329,7 @@ class BucketLister:
                     last = min(last, _end_of(position_of(after)))
             if is_full:
                 # If no key follows, this page is the last one. The client gets no empty page.
-                has_more = await read_cached(partial(scan, last, request.stop, 1, _STEP_BYTES, bucket.space))
+                has_more = await cached(partial(scan, last, request.stop, 1, _STEP_BYTES, bucket.space))
                 return NodeList(found, last if has_more else b"", gaps)
         return NodeList(found, b"", gaps)
 

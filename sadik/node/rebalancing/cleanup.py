@@ -24,6 +24,7 @@ from sadik.ids import NodeId
 from sadik.kernels import versions
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies, is_within
+from sadik.node.background import read_cached
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data.items import Item
 from sadik.node.data.records import draw_actor
@@ -132,7 +133,7 @@ class PartitionCleanup:
             after, last = digest_range(partition, self._bits)
             left = 0
             while after != last:
-                page = await self._store.cold_reads.read(partial(self._read_page, n, after, last))
+                page = await read_cached(self._store.cold_reads, partial(self._read_page, n, after, last))
                 if self._layout() != layout:
                     return empty
                 if page.unreadable:

@@ -12,6 +12,7 @@ from sadik.env.clock import Clock
 from sadik.errors import ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import packets
+from sadik.node.background import read_cached
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.buckets.spaces import SkippedSpaces
 from sadik.node.data import pages
@@ -61,7 +62,7 @@ class CopySource:
 
     async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
         """Read a page, and rest for it. The caller must send it at once."""
-        page = await self._cold_reads.read(partial(self._counted_page, request, reason))
+        page = await read_cached(self._cold_reads, partial(self._counted_page, request, reason))
         await self._pace.rest_before_reply()
         # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
         return self.page(request, reason) if self._buckets.caches else page

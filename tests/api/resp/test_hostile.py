@@ -22,10 +22,19 @@ import pytest
 from sadik.api.resp.commands import table
 from sadik.commands.glob import PATTERN_BYTES_MAX
 from sadik.kernels.native import resp as native
-from sadik.node.maintenance import compact
 from sadik.sim.runtime.files import SimFiles
 from sadik.sim.runtime.outside import EPOCH_MS
-from tests.api.resp_node import OK, Client, HandWorker, World, bulk, command, configuration, start_world
+from tests.api.resp_node import (
+    OK,
+    Client,
+    HandWorker,
+    World,
+    bulk,
+    command,
+    compact,
+    configuration,
+    start_world,
+)
 from tests.clocks import HandClock
 from tests.kernels.fuzz_resp import Limits, cut, damage, mixed_case, one_command, run, word
 
@@ -122,7 +131,7 @@ async def attack(world: World, seed: int, ordinary: Client, *, authenticated: bo
     # FLUSHALL is among what they send, so the key may be gone; but only wholly.
     assert await ordinary.call(b"GET", key) in (bulk(value), b"$-1\r\n")
     assert await ordinary.call(b"FLUSHALL") == OK
-    while compact(world.node.engine, world.node.sync):
+    while compact(world.node):
         pass
 
 

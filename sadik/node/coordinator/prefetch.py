@@ -14,7 +14,7 @@ from typing import Final
 
 from sadik.comms.messages import Kind
 from sadik.comms.peers import Answer, Peers
-from sadik.env.awaiting import settle
+from sadik.env.awaiting import result_of, settle
 from sadik.errors import SadikError
 from sadik.ids import NodeId
 from sadik.members.view import View
@@ -42,7 +42,7 @@ class Prefetcher:
         """Wait for this node's disk, and then at most as long again for the other replicas."""
         loop = asyncio.get_running_loop()
         began_s, replies = loop.time(), self._ask_replicas(bucket, cold.digests[:_RECORDS_MAX])
-        await self._cold_reads.wait(cold)
+        await result_of(partial(self._cold_reads.fetch, cold))
         if waiting := [reply for reply in replies if not reply.done()]:
             await asyncio.wait(waiting, timeout=loop.time() - began_s + _GRACE_S)
 
@@ -74,6 +74,6 @@ class Prefetcher:
         else:
             answer(b"")
 
-    def _on_fetched(self, answer: Answer) -> None:
+    def _on_fetched(self, answer: Answer, _: None) -> None:
         self._serving -= 1
         answer(b"")
