@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ from tests.system.torture.campaign import run_clusters
 from tests.system.torture.exact_clients import Findings, Outcome, judge_counter
 from tests.system.torture.network import Network
 from tests.system.torture.rounds import Round
+from tests.system.torture.trials import draw_plans
 
 KILLS_PER_HOUR = 500
 
@@ -66,6 +68,12 @@ def test_a_short_trial_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
     text = torture(tmp_path, "--laws", "--minutes", "0.1", "--acts", "2")
     assert "0 violations" in text
     assert "checked: reads" in text
+
+
+def test_workloads_with_the_same_keys_never_share_a_bucket():
+    for plan in islice(draw_plans(1, 3, 12), 200):
+        assert not [one for one in plan.buckets if {"bursts", "numbered queue"} <= {*one.workloads}]
+        assert {name for one in plan.buckets for name in one.workloads} >= {"bursts", "numbered queue"}
 
 
 @pytest.mark.torture

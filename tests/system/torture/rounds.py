@@ -213,8 +213,9 @@ class Round:
         """Several workloads side by side, era after era."""
         loop, rng = asyncio.get_running_loop(), self._rng
         until_s = loop.time() + seconds
-        # Who made a value out of others, only the simulator's witness can tell.
-        names = rng.sample(sorted(WORKLOADS.keys() - {"flushes", "updates", "renewals", "wide"}), 5)
+        # Only the simulator's witness can check values that are derived from others, as by APPEND.
+        derived = {"updates", "renewals", "claims", "wide"}
+        names = rng.sample(sorted(WORKLOADS.keys() - derived - {"flushes"}), 5)
         if self.number % 4 == 3:
             # A flush hides the others' work too, and only the checkers of strings allow for that.
             names = ["flushes", *(name for name in names[1:] if name not in ("types", "counts", "queues"))]

@@ -166,6 +166,9 @@ class RealMachines:
 def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
     """Endless plans with all workloads. They go through all kinds of acts before they repeat one."""
     rng, kinds = random.Random(f"real {seed}"), []
+    mixed = [name for name, workload in WORKLOADS.items() if workload.weight]
+    # These may use the keys of another workload, so each gets its own bucket, as in the simulator.
+    apart = [name for name in WORKLOADS if name not in mixed]
     for number in count(1000 * seed):
         episodes = []
         while (left := acts - sum(len(one.acts) for one in episodes)) > 0:
@@ -173,10 +176,13 @@ def draw_plans(seed: int, nodes: int, acts: int) -> Iterator[TrialPlan]:
             size = min(left, rng.randint(1, 3))
             drawn, kinds = kinds[:size], kinds[size:]
             episodes += episodes_of(rng, drawn)
+        buckets = draw_buckets(rng, rng.sample(mixed, len(mixed)))
+        for name in apart:
+            buckets += draw_buckets(rng, [name], name.replace(" ", "_"))
         yield TrialPlan(
             seed=number,
             nodes=nodes,
-            buckets=draw_buckets(rng, rng.sample(list(WORKLOADS), len(WORKLOADS))),
+            buckets=buckets,
             episodes=tuple(episodes),
             link_ms=rng.choice((0, 0, 20)),
             skew_ms=rng.choice((0, 200)),
