@@ -616,7 +616,7 @@ class Node:
             and self.members.view.me >= 0
         ):
             # The disk is from before the conversion.
-            self.exchange.note_gap()
+            self.exchange.note_gap(bucket.name)
 
     def update_horizon(self) -> None:
         self.proofs.check()

@@ -20,7 +20,7 @@ def an_outdated_expiry_removes_elements() -> Iterator[None]:
     a later expiry, it does not fetch them."""
     with (
         replaced(CollectionCollector, "_has_replicas", lambda self, bucket: False),
-        replaced(Exchanges, "note_gap", lambda self: None),
+        replaced(Exchanges, "note_gap", lambda self, bucket: None),
     ):
         yield
 

@@ -99,7 +99,7 @@ async def test_repair_follows_the_changes_of_buckets_and_of_the_store():
     async with core_cluster(2) as one:
         node = one.node("n1")
         await one.repair()
-        node.store.on_gap()
+        node.store.on_gap(b"0")
         assert not node.exchange.is_complete
         await one.wait_until(lambda: node.exchange.is_complete)
         node.buckets.resize(b"other", 2, 1)

@@ -104,7 +104,8 @@ class Exclusions:
         if not (names := [name for name in names if not core.buckets.get(name).is_exact]):
             return
         core.exchange.is_empty = True
-        core.exchange.note_gap()
+        for name in names:
+            core.exchange.note_gap(name)
         try:
             core.hints.discard_sets(names)
             core.hint_sync.sync_now()

@@ -72,7 +72,7 @@ class Past(Packed, frozen=True, tag=5):
     Attributes:
         facts: ``BucketRegistry.export`` of the caches, with their floors.
         stamp: That of the latest ``Forget``.
-        complete: Nodes that have settled that stamp and have lost no data. Version 0.4.0 omits it.
+        complete: Nodes that have settled that stamp and have lost no data of caches. Version 0.4.0 omits it.
     """
 
     facts: bytes

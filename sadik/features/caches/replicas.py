@@ -341,7 +341,7 @@ class EvictionProtocol(Feature):
         )
         if self._buckets.caches or exclusion or stamp:
             complete = [] if self._core.batches.routes.refilling else sorted(self._settled_with)
-            if self._core.exchange.is_complete:
+            if self._core.exchange.is_complete_in([*self._buckets.caches, *self.tombstones.forgotten]):
                 complete.append(self._me)
             past = Past(self._buckets.export(self._buckets.caches), stamp, exclusion, tuple(complete))
             for node in sorted(self._core.members.present().intersection(nodes)):

@@ -99,7 +99,7 @@ class EvictionTombstones:
                     if typed.is_typed(stored):
                         # Garbage collection may have removed elements meanwhile.
                         self._store.redraw_actor()
-                        self._store.on_gap()
+                        self._store.on_gap(self._store.buckets.of(name).name)
 
     def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""

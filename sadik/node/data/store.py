@@ -44,7 +44,7 @@ class Store(BatchStore):
         census: Set while tombstones are purged without some absent members.
         on_removed: Gets the digests of removed records.
         on_ended: Gets the digests of the keys whose collections a merge has ended, or has perhaps revived.
-        on_gap: Called if a merge has brought back a collection whose elements this node may have removed.
+        on_gap: Called with the bucket if a merge revives a collection whose elements may be removed here.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Store(BatchStore):
         self.census: Census | None = None
         self.on_removed: Listeners[[Sequence[bytes]]] = Listeners()
         self.on_ended: Listeners[[Sequence[bytes]]] = Listeners()
-        self.on_gap: Listeners[[]] = Listeners()
+        self.on_gap: Listeners[[bytes]] = Listeners()
 
     @property
     def proven_max(self) -> int:
@@ -88,8 +88,8 @@ class Store(BatchStore):
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
         """Report the collections that a merge has ended or brought back (``BatchStore``)."""
         due = memoryview(batch.due).cast("q")[: batch.count].tolist()
-        if 0 in due:
-            self.on_gap()
+        for i in [i for i, due_ms in enumerate(due) if due_ms == 0]:
+            self.on_gap(self.buckets.of(batch.name(i)).name)
         if ended := [batch.digest(i) for i, due_ms in enumerate(due) if due_ms == now_ms]:
             self.on_ended(ended)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
 from typing import Final
@@ -147,6 +147,7 @@ class Exchanges(BackgroundWorker):
         self.on_empty: Listeners[[bool]] = Listeners()
         self.refill, self.end_doubt = refill, end_doubt
         self._losses_repaired = self._gaps = self._gaps_filled = 0
+        self._gap_buckets: set[bytes] = set()
         self._resumed_ns = 0
         self._requested_ns: int | None = None
         self._copies = copies
@@ -184,9 +185,14 @@ class Exchanges(BackgroundWorker):
     def _lacks_data(self) -> bool:
         return self.is_empty or self._gaps != self._gaps_filled
 
-    def note_gap(self) -> None:
+    def is_complete_in(self, buckets: Iterable[bytes]) -> bool:
+        """Like ``is_complete``, but gaps in other buckets do not count."""
+        return self._gap_buckets.isdisjoint(buckets) and not (self.is_empty or self._holdings.engine.in_doubt)
+
+    def note_gap(self, bucket: bytes) -> None:
         """This node has removed records that it should hold. It is behind until a round has brought them."""
         self._gaps += 1
+        self._gap_buckets.add(bucket)
         self._wake.set()
 
     @property
@@ -311,6 +317,8 @@ class Exchanges(BackgroundWorker):
                 self.whole_rounds += 1
                 self.is_empty &= gaps != self._gaps
                 self._losses_repaired, self._gaps_filled = losses, gaps
+                if gaps == self._gaps:
+                    self._gap_buckets.clear()
             if requested and partition is None and failures == self._failures and not self._round.unbuilt:
                 self.last_with_live = self.rounds_begun
             if (

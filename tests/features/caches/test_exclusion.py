@@ -33,7 +33,7 @@ def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
             )
             with pytest.raises(Unavailable, match="has hints"):
                 exclusions.check(exclusion)
-            node.exchange.note_gap()
+            node.exchange.note_gap(BUCKET)
             with pytest.raises(Unavailable, match="cannot do without"):
                 exclusions.check(exclusion)
             assert one.node("n3").evictor.exclusions.absent() == ""

@@ -45,6 +45,31 @@ def test_an_old_disk_takes_no_key_from_a_former_cache(nodes):
     run(story())
 
 
+@pytest.mark.parametrize(("bucket", "reply"), [(b"other", NULL), (BUCKET, b"$3\r\nold\r\n")])
+def test_only_a_gap_in_a_cache_makes_an_old_disk_keep_its_copy(bucket, reply):
+    """A restore can leave gaps on all running nodes. They stay until the stopped node has returned."""
+
+    async def story():
+        async with cache_on(3, policy="volatile-lru") as cache:
+            one = cache.one
+            await one.set("n1", b"k", b"old", w=3)
+            await one.pass_s(0.3)
+            old = disk_of(one, "n1")
+            await cache.send("n1", "DEL k")
+            await evict(cache)
+            assert not one.holds("n2", b"k")
+            await one.stop("n1")
+            for name in ("n2", "n3"):
+                await one.isolate(name)
+                await one.heal()
+                one.node(name).store.on_gap(bucket)
+            await one.restart("n1", files=old)
+            await one.repair()
+            assert await cache.read_everywhere("GET k") == {reply}
+
+    run(story())
+
+
 @pytest.mark.parametrize("is_backup", [True, False])
 @pytest.mark.deep
 def test_disks_that_were_copied_at_different_times_keep_all_permanent_keys(is_backup):

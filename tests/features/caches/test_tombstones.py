@@ -99,7 +99,7 @@ def test_pending_tombstones_count_once_until_they_are_overdue(seconds, all_of_th
 @pytest.mark.parametrize("is_rewritten", [True, False])
 def test_revoking_restores_a_record_unless_it_was_written_since(is_hash, is_rewritten):
     cache, gaps = LocalCache(), []
-    cache.store.on_gap, actor = lambda: gaps.append(True), cache.store.actor
+    cache.store.on_gap, actor = gaps.append, cache.store.actor
     cache.hset("k", [1]) if is_hash else cache.put("k")
     old, items = cache.record("k"), bury(cache)
     cache.put(*"k" * is_rewritten)

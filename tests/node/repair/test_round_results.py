@@ -91,7 +91,7 @@ async def test_a_gap_starts_rounds_until_one_has_reached_all_nodes():
     cluster, service = started()
     cluster.show(cluster.layout, NAMES[:2])
     await pass_ms(1)
-    service.note_gap()
+    service.note_gap(b"0")
     await pass_ms(1000)
     assert (service.statistics().rounds, service.is_complete, service.last_complete) == (1, False, 0)
     cluster.show(cluster.layout, NAMES)
