@@ -7,6 +7,8 @@ from libc.string cimport memcmp, memcpy, memset
 
 from version_set cimport LIMIT_ENTRIES, load32, load64, store64
 
+from sadik.errors import InvalidRequest
+
 cdef extern from "blake3.h" nogil:
     int b3_path
     int b3_path_best()
@@ -104,7 +106,7 @@ cpdef tuple decode_put(bytes payload):
         start += <Py_ssize_t>load32(data)
         end = start + <Py_ssize_t>load32(data + 4)
     if end > size:
-        raise ValueError("a put is shorter than it declares")
+        raise InvalidRequest("a put is shorter than it declares")
     return data[PUT_HEADER_BYTES:start], None if data[8] else data[end:size], data[start:end]
 
 

@@ -474,7 +474,7 @@ def write(files: Files, directory: str, record: IdentityRecord) -> None:
 def stored_cluster_state(engine: Engine) -> dict[str, bytes]:
     """Stored state of members and layout, by name. Raises CorruptRecord."""
     return {
-        name[len(CLUSTER_PREFIX) :].decode(): value
+        name[len(CLUSTER_PREFIX) :].decode(errors="replace"): value
         for name, value in engine.system_items()
         if name.startswith(CLUSTER_PREFIX)
     }

@@ -93,19 +93,20 @@ class Manifest(NamedTuple):
         _, generation, length, number_next, run, doubt_below, whole, count, values = _HEAD.unpack_from(data)
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
             raise CorruptRecord("the manifest fails its check")
-        at = _HEAD.size
-        segments = []
-        for _ in range(count):
-            header, end, after = _SEGMENT.unpack_from(data, at)
-            segments.append(ListedSegment(SegmentHeader.decode(header), end, after))
-            at += _SEGMENT.size
-        system = []
-        for _ in range(values):
-            seq, name_length, value_length = _VALUE.unpack_from(data, at)
-            at += _VALUE.size
-            middle = at + name_length
-            system.append(ListedValue(seq, data[at:middle], data[middle : middle + value_length]))
-            at = middle + value_length
+        at, segments, system = _HEAD.size, [], []
+        try:
+            for _ in range(count):
+                header, end, after = _SEGMENT.unpack_from(data, at)
+                segments.append(ListedSegment(SegmentHeader.decode(header), end, after))
+                at += _SEGMENT.size
+            for _ in range(values):
+                seq, name_length, value_length = _VALUE.unpack_from(data, at)
+                at += _VALUE.size
+                middle = at + name_length
+                system.append(ListedValue(seq, data[at:middle], data[middle : middle + value_length]))
+                at = middle + value_length
+        except struct.error:
+            raise CorruptRecord("the manifest is shorter than it declares") from None
         return cls(generation, number_next, run, doubt_below, segments, system, bool(whole))
 
     def file(self) -> bytes:

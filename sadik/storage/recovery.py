@@ -70,6 +70,7 @@ _REMOVAL: Final = 2
 ACCEPTED_LOSS: Final = b"\0accepted-loss"
 _REGION: Final = struct.Struct("<IQQ")
 _REGIONS_MAX: Final = 1 << 15
+_SEQ_AT_START_MAX: Final = segment.SEQ_MAX - (1 << 32)
 
 
 @dataclass(slots=True)
@@ -157,7 +158,7 @@ class LogRecovery:
         """Read all segments, and complete the index.
 
         Raises:
-            StorageError: A file cannot be opened at all.
+            StorageError: A file cannot be opened at all, or leaves no sequence numbers for new records.
             WrongFormat: A segment of a newer version, or of another directory.
         """
         log = self.log
@@ -188,6 +189,8 @@ class LogRecovery:
             # Only while removals are still in the index can it tell which of two copies counts.
             tail.removals = self._own_removals(tail)
         log.seq_next = self._seq_next()
+        if log.seq_next > _SEQ_AT_START_MAX:
+            raise StorageError(f"{log.directory} has the impossible sequence number {log.seq_next - 1}")
         log.index.settle()
         self._load_system()
         if self.manifest is not None:

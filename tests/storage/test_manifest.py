@@ -33,6 +33,12 @@ def test_the_bytes_are_those_of_the_documented_format() -> None:
             Manifest.decode(data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :])
 
 
+def test_a_manifest_with_a_valid_checksum_and_too_few_values_is_corrupt():
+    body = struct.pack("<8sQQIIQIII", b"SADIKMAN", 3, 52, 8, 9, 0, 1, 0, 1)
+    with pytest.raises(CorruptRecord, match="shorter than it declares"):
+        Manifest.decode(body + segment.crc32c(body).to_bytes(4, "little"))
+
+
 def test_every_write_leaves_the_new_one_or_the_last() -> None:
     files = SimFiles(directories=["/data"])
     assert read_manifest(files, "/data") is None

@@ -12,6 +12,7 @@ from sadik.errors import CorruptRecord, StorageError
 from sadik.sim.runtime.files import Fault, SimFiles
 from sadik.storage.engine import ABSENT, ERROR, STORED
 from sadik.storage.log_engine import LogEngine
+from sadik.storage.segment_file import LOG, SegmentHeader, segment_name
 from tests.storage.log_story import DIRECTORY, as_version_1, contents, digest, open_log
 from tests.storage.small_log import COUNT, FIRST, NEWEST, SNAPSHOT, outcomes, value, written
 
@@ -297,6 +298,17 @@ def test_blocks_the_disk_will_not_give_are_errors_and_the_rest_is_kept() -> None
     )
     # One block of 4096 bytes; what was written behind it is beyond doubt.
     assert sum(found.get(digest(number)) is not None for number in range(300)) > 200
+
+
+@pytest.mark.parametrize("seq", [(1 << 48) - 1, 1 << 63])
+def test_a_log_without_room_for_sequence_numbers_is_refused(seq):
+    files = SimFiles()
+    open_log(files).close()
+    as_version_1(files)
+    header = SegmentHeader(99, bytes(16), 0, seq, LOG, 1)
+    files.open(f"{DIRECTORY}/{segment_name(99)}", create=True).write_at(2 * header.encode(), 0)
+    with pytest.raises(StorageError, match="impossible sequence number"):
+        open_log(files)
 
 
 def test_directory_that_cannot_be_read_is_not_opened_as_empty() -> None:

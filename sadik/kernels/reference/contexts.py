@@ -11,6 +11,7 @@ from typing import Final
 
 from blake3 import blake3
 
+from sadik.errors import InvalidRequest
 from sadik.kernels.reference.versions import ENTRIES_MAX, Entries, Value
 
 _PUT: Final = struct.Struct("<II?")
@@ -50,7 +51,7 @@ def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:
     context_bytes, metadata_bytes, deletes = _PUT.unpack_from(payload.ljust(_PUT.size))
     start = _PUT.size + context_bytes
     if (end := start + metadata_bytes) > len(payload):
-        raise ValueError("a put is shorter than it declares")
+        raise InvalidRequest("a put is shorter than it declares")
     return payload[_PUT.size : start], None if deletes else payload[end:], payload[start:end]
 
 
