@@ -299,4 +299,5 @@ def decoded(payload: Buffer, kind: type[_Message]) -> _Message:
             decode = _DECODERS[kind] = msgspec.msgpack.Decoder(kind).decode
         return decode(payload)
     except DECODE_ERRORS as error:
-        raise ProtocolError(f"a {kind.__name__} cannot be read: {error}") from None
+        # A union of types has no name.
+        raise ProtocolError(f"a {getattr(kind, '__name__', 'message')} cannot be read: {error}") from None

@@ -27,6 +27,11 @@ def test_what_is_no_message_is_a_protocol_error(payload: bytes) -> None:
         decoded(payload, Refuse)
 
 
+def test_a_malformed_member_of_a_union_is_a_protocol_error() -> None:
+    with pytest.raises(ProtocolError, match="cannot be read"):
+        decoded(b"", Numbered | None)
+
+
 def test_numbers_of_the_protocol_are_unsigned() -> None:
     """A negative one would only fail where it is packed, with the messages of others."""
     assert decoded(msgspec.msgpack.encode([2**64 - 1]), Numbered).number == 2**64 - 1
