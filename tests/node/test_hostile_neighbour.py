@@ -42,6 +42,12 @@ COPIES = 3
 KEPT = 200
 TALKS = 40
 KINDS = {kind for kind in Kind if kind > frames.CONTROL_KINDS_MAX}
+UNUSED = (
+    *(Kind.WRITE, Kind.STEP, Kind.HISTORY, Kind.STOPPING, Kind.PROCESS, Kind.CLOCK, Kind.PROOF),
+    *(Kind.REDIRECT, Kind.INVALIDATE, Kind.CLUSTER_PORT, Kind.OWNER, Kind.WATCH, Kind.WAKE),
+)
+"""Kinds that this cluster sends rarely or never. They are sent with the payloads of other kinds."""
+UNUSED_SHARE = 0.02
 
 
 class Damage:
@@ -58,20 +64,22 @@ class Damage:
         if found[0].kind <= frames.CONTROL_KINDS_MAX:
             return data
         return b"".join(
-            frames.encode(kind, request, (payload,))
+            frames.encode(sent_kind, request, (payload,))
             for kind, request, original in found
-            for payload in self._payloads_of(kind, original)
+            for sent_kind, payload in self._messages_of(kind, original)
         )
 
-    def _payloads_of(self, kind: int, payload: bytes) -> Iterator[bytes]:
+    def _messages_of(self, kind: int, payload: bytes) -> Iterator[tuple[int, bytes]]:
         self._payloads = [*self._payloads[-KEPT:], payload]
-        yield self._changed(kind, payload) if self._rng.random() < CHANGED else payload
+        yield self._changed(kind, payload) if self._rng.random() < CHANGED else (kind, payload)
+        if self._rng.random() < UNUSED_SHARE:
+            yield self._changed(self._rng.choice(UNUSED), payload)
         for _ in range(0 if kind & REPLY else COPIES):
             yield self._changed(kind, payload)
 
-    def _changed(self, kind: int, payload: bytes) -> bytes:
+    def _changed(self, kind: int, payload: bytes) -> tuple[int, bytes]:
         self.sent[kind] += 1
-        return hostile.changed(self._rng, payload, self._payloads)
+        return kind, hostile.changed(self._rng, payload, self._payloads)
 
 
 class Talk:
@@ -109,7 +117,7 @@ class Talk:
         name = rng.choice((SENDER, SENDER, "n1", "n2"))
         node, key = self._cluster.node(name), b"key-%d" % rng.randrange(30)
         coordinator, administration = node, node.administration
-        match rng.randrange(17):
+        match rng.randrange(22):
             case 0:
                 await self._cluster.plain(name).write(
                     BUCKET, key, b"v", context=None, metadata=b"", options=RequestOptions()
@@ -121,8 +129,8 @@ class Talk:
             case 3:
                 await administration.moves()
                 await self._backups[name].relay.run("n4", BeginRestore("another", 1))
-                await node.peers.call("n4", Kind.NEWER, encode(BackedUpKeys(bytes(16), [1])), timeout_ms=500)
             case 4:
+                await node.peers.call("n4", Kind.PREFETCH, self._cluster.digest(key), timeout_ms=500)
                 await self._overviews[name].document()
             case 5:
                 other = NodeId("n2" if name == "n1" else "n1")
@@ -153,6 +161,23 @@ class Talk:
                 self._cluster.cut("n4")
                 await self._cluster.pass_s(0.6)
                 self._cluster.network.heal()
+            case 11:
+                await node.peers.call("n4", Kind.NEWER, encode(BackedUpKeys(bytes(16), [1])), timeout_ms=500)
+            case 12:
+                await node.coordinator.put(key, b"v", w=3)
+                await node.coordinator.get(key)
+            case 13:
+                await node.bucket_changes.set_properties(b"exact", BucketProperties(consistent=True))
+                await self._cluster.set(name, key, b"v", bucket=b"exact")
+            case 14:
+                self._cluster.connect(name).send(b"BLPOP list 1\r\n")
+                self._clients["n1"].send(b"RPUSH list element\r\n")
+            case 15:
+                self._cluster.connect(name).send(b"HELLO 3\r\nCLIENT TRACKING ON\r\nGET %s\r\n" % key)
+                self._clients[name].send(b"CONFIG SET notify-keyspace-events Ex\r\n")
+            case 16:
+                await self._cluster.set(name, key, b"v", bucket=b"converted")
+                await node.conversions.run(b"converted", BucketProperties(slots=True))
             case _:
                 self._clients[name].send(b"".join(self._commands(key)))
 
