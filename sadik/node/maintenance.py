@@ -30,6 +30,7 @@ _DEBT_SHARE_MAX = 0.9
 _DEBT_STEP_NS_MAX = 50_000_000
 _DEBT_STEPS_MAX = 256
 _DEBT_INTERVAL_NS = 100_000_000
+_SYNC_POLL_NS = 2_000_000
 _GARBAGE_IDLE_S = 60.0
 _GARBAGE_SHARE = 0.02
 """The share of time for the garbage collector's walk through all keys, which nobody waits for."""
@@ -76,10 +77,15 @@ class Compaction:
             self._ended_ns = self._now_ns()
             if not self._has_work or self._ended_ns >= until_ns:
                 break
-        if self._engine.wants_sync:
+        wants_sync = self._engine.wants_sync
+        # More CPU time does not help while compaction waits for the disk, so writers must wait for it too.
+        self._sync.set_backpressure(wants_sync and self._debt == 1)
+        if wants_sync:
             # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
             # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
             self._sync.sync_soon()
+            if not self._has_work:
+                self._pace.pause(_SYNC_POLL_NS)
             self._has_work = True
         return self._has_work
 

@@ -110,6 +110,10 @@ class Pace:
         self.bytes_per_second_max = bytes_per_second_max
         self._due_ns = 0
 
+    def pause(self, for_ns: int) -> None:
+        """Make the next rest last at least this long."""
+        self._due_ns = max(self._due_ns, self._controller.clock.monotonic_ns() + for_ns)
+
     def count(self, worked_ns: int, bytes_moved: int = 0, *, share_min: float = 0.0) -> None:
         """Record some work and the bytes that it has moved. Both lengthen the next rest."""
         self._controller.worked_ns += worked_ns

@@ -62,7 +62,8 @@ class SyncService:
     """Runs an engine's syncs off the event loop, one at a time.
 
     Attributes:
-        is_awaited: Writes are acknowledged only after a sync.
+        is_always_awaited: The mode is ``always``.
+        is_awaited: Writes are acknowledged only after a sync, in that mode or under backpressure.
         on_sync: Called with (seconds, error) after each sync, for metrics.
     """
 
@@ -73,7 +74,7 @@ class SyncService:
         self._worker = worker
         self._clock = clock
         self._mode = mode
-        self.is_awaited = mode == "always"
+        self.is_awaited = self.is_always_awaited = mode == "always"
         self._interval_s = interval_ms / 1000
         self._running: _PendingSync | None = None
         self._began_ns = 0
@@ -89,6 +90,10 @@ class SyncService:
         """Start the timer of the mode ``interval``."""
         if self._mode == "interval":
             self._timer = asyncio.get_running_loop().call_later(self._interval_s, self._tick)
+
+    def set_backpressure(self, is_on: bool) -> None:
+        """Make writes wait for their sync in every mode, which limits clients to the speed of the disk."""
+        self.is_awaited = is_on or self.is_always_awaited
 
     def pending(self, ticket: int) -> bool:
         """Whether a write with this ticket still waits for a sync before it may be acknowledged."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import threading
 
 import pytest
@@ -75,9 +76,16 @@ def test_writers_slow_down_before_compaction_falls_behind(start_node):
         *("--segment-bytes-max", "1MiB", "--value-bytes-max", "64KiB", "--set-bytes-max", "256KiB"),
         *("--compaction-bytes-per-second", "1MiB"),
     )
-    value, count, peak = os.urandom(16_000), 2000, 0.0
-    for turn in range(12 * 4):
-        keys = [b"%d" % ((turn * 500 + at) * 7919 % count) for at in range(500)]
-        assert set(node.pipeline([(b"SET", key, value) for key in keys], depth=20)) == {b"+OK"}
-        peak = max(peak, log_bytes(node))
+    value, count, rng = os.urandom(16_000), 2000, random.Random(1)
+
+    def write(numbers):
+        commands = [(b"SET", b"%d" % number, value) for number in numbers]
+        assert set(node.pipeline(commands, depth=20)) == {b"+OK"}
+        return log_bytes(node)
+
+    # Idle compaction looks for work once a second, so it must have begun before the measurement.
+    write(range(count))
+    write(rng.choices(range(count), k=count))
+    wait_until(lambda: log_bytes(node) < 1.8 * count * len(value), 30, "compaction begins")
+    peak = max(write(rng.choices(range(count), k=500)) for _ in range(40))
     assert peak < 2.5 * count * len(value)

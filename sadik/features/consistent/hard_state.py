@@ -169,7 +169,7 @@ class HardState:
         self.losses: list[SalvagedPartitions] = []
         self.unaware: set[NodeId] = set()
         self._sync = sync
-        self._awaits_syncs = always_syncs or sync.is_awaited
+        self._awaits_syncs = always_syncs or sync.is_always_awaited
         self._entropy = entropy
         self._name = b"exact:%d" % bucket.space
         self._shift = np.uint16(16 - partition_bits)

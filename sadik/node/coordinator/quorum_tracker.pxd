@@ -28,7 +28,7 @@ cdef class QuorumTracker:
     cdef dict _replica_seconds
     cdef CounterChild _done, _forwarded
     cdef HistogramChild _read_seconds, _write_seconds
-    cdef bint _has_sites, _awaits_syncs
+    cdef bint _has_sites
     cdef int64_t _due_ns
     cdef Peers _peers
     cdef readonly HedgeDelays hedge, near_hedge

@@ -143,7 +143,6 @@ class QuorumTracker:
         self._peers = peers
         self._sync = sync
         self._hint_sync = hint_sync
-        self._awaits_syncs = sync.is_awaited or hint_sync.is_awaited
         self._missed = missed
         self._run_protocol = run_protocol
         self._health = health
@@ -192,7 +191,7 @@ class QuorumTracker:
     def ask(self, flight: Flight, ticket: int) -> None:
         """Send the shares of a batch whose own write has ``ticket``, and answer the decided runs."""
         sync = self._hint_sync if flight.is_fallback else self._sync
-        shares = flight.tally.ask(self._awaits_syncs and ticket > 0 and sync.pending(ticket))
+        shares = flight.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
             self._send(flight, self._nodes, shares, ticket)
         if runs := flight.tally.take():

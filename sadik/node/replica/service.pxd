@@ -15,7 +15,6 @@ cdef class ReplicaService:
     cdef list _received
     cdef CounterChild _reads_served
     cdef Peers _peers
-    cdef bint _awaits_syncs
 
     @cython.locals(batch=Batch, stops=list, reasons=list, replies=list, handed_over=list, received=CounterChild, status=bytearray, number=Py_ssize_t, first=Py_ssize_t, stop=Py_ssize_t, index=Py_ssize_t, reason=int, worst=int, frame=frames.Frame)
     cpdef _on_sets(self, list messages, int kind=*)

@@ -63,7 +63,7 @@ class ReplicaService:
     ) -> None:
         self._peers = peers
         self._store = store
-        self._sync, self._awaits_syncs = sync, sync.is_awaited
+        self._sync = sync
         self._hint_sync = hint_sync
         self._hints = hints
         self._received, self._reads_served = instruments.received, instruments.reads_served
@@ -113,7 +113,7 @@ class ReplicaService:
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
         sync = self._sync
         if replies:
-            self._reply(kind, replies, sync, ticket if self._awaits_syncs and sync.pending(ticket) else 0)
+            self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
         if handed_over:
             self._reply(kind, handed_over, sync, ticket if sync.at_risk(ticket) else 0)
 

@@ -31,6 +31,7 @@ _NODES_WITH_ABSENCE: Final = (*[3] * 16, *[4] * 18, *[5] * 7, 6, 6, 7, 8, 10, 12
 _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
 _OVERLOAD_SHARE: Final = 0.12
+_BACKPRESSURE_SHARE: Final = 0.1
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
@@ -93,6 +94,7 @@ def draw_trial(seed: int) -> TrialPlan:
         pages=rng.getrandbits(30) if rng.random() < 0.6 else 0,
         aftermath_s=_FORGETTING_S if waits_long else 2.0,
         cold_read_ms=random.Random(f"page cache {seed}").choice(_COLD_READS_MS),
+        has_backpressure=random.Random(f"backpressure {seed}").random() < _BACKPRESSURE_SHARE,
     )
     if shape is not None:
         plan = replace(plan, nodes=shape[0], sites=shape[1], processes=plan.processes * (shape[0] < 5))

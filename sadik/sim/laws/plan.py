@@ -97,6 +97,7 @@ class TrialPlan:
         absent: The number of nodes that are dead or cut off during all episodes.
         awaits_proofs: Whether the faults wait until the other nodes have purged tombstones without them.
         cold_read_ms: The mean time of a disk read, if the simulated page caches are too small for the data.
+        has_backpressure: Whether writes wait for syncs at random times, as they do when compaction is behind.
     """
 
     seed: int
@@ -115,6 +116,7 @@ class TrialPlan:
     absent: Annotated[int, Meta(ge=0)] = 0
     awaits_proofs: bool = False
     cold_read_ms: Annotated[int, Meta(ge=0)] = 0
+    has_backpressure: bool = False
 
     @property
     def has_users(self) -> bool:
@@ -144,6 +146,7 @@ class TrialPlan:
         lines[0] += f", processes {'+'.join(map(str, self.processes))}" if self.processes else ""
         lines[0] += f", {self.absent} absent" if self.absent else ""
         lines[0] += f", cold reads of {self.cold_read_ms} ms" if self.cold_read_ms else ""
+        lines[0] += ", backpressure" if self.has_backpressure else ""
         for one in self.buckets:
             properties = "".join(f" {name}={value}" for name, value in one.properties.items())
             clients = ", ".join(one.workloads) + f" at {one.site}" * bool(one.site)

@@ -42,6 +42,7 @@ from sadik.sim.shape import DIRECTORY, Shape, shipped
 from sadik.storage.engine import Engine
 from sadik.storage.installed import HINTS
 from sadik.storage.log_engine import LogEngine
+from sadik.storage.service import SyncService
 
 _CLIENTS_HOST: Final = "127.9.0.1"
 _SHORT_TIMES: Final = Shape(exchange_interval_ms=4000, request_timeout_ms=1000, gossip_interval_ms=400)
@@ -109,6 +110,14 @@ class SimulatedMachines:
         self._steps.watch_expiry(node)
         if not self._plan.has_shipped_times:
             node.node.proof_leader.pause_s = _SHORT_PROOF_PAUSE_S
+        if self._plan.has_backpressure:
+            self._apply_backpressure(node.node.sync)
+
+    def _apply_backpressure(self, sync: SyncService) -> None:
+        """Switch backpressure on about once a second. The next step of compaction switches it off."""
+        sync.set_backpressure(True)
+        delay_s = self._cluster.network.rng.expovariate(1)
+        self._cluster.loop.call_later(delay_s, self._apply_backpressure, sync)
 
     def _post(self, node: SimNode, work: Callable[[SimNode], object]) -> None:
         """Run a function in a process, if it serves."""

@@ -1,0 +1,45 @@
+"""Writers that outrun compaction because the disk syncs slowly."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sadik.node.quorums.options import RequestOptions
+from tests.node.cluster import SET, cluster, run
+
+KEYS, VALUE_BYTES, DEPTH = 500, 16_000, 10
+SYNC_S = 0.1
+STORAGE = {"segment_bytes_max": 1 << 20, "compaction_bytes_per_second": 1 << 20}
+LIMITS = {"value_bytes_max": 64 << 10, "set_bytes_max": 256 << 10}
+
+
+async def overwrite(one, rounds):
+    """Returns the peak size of the largest log, as a multiple of the live data."""
+    rng, peak = random.Random(rounds), 0
+    for _ in range(rounds):
+        writes = [(SET, b"%d" % rng.randrange(KEYS), bytes(VALUE_BYTES)) for _ in range(DEPTH)]
+        replies = await one.answer(one.submit("n1", writes, options=RequestOptions(w=len(one.names))))
+        assert all(reply.ok for reply in replies)
+        await one.pass_s(0.005)
+        peak = max(peak, *(one.node(name).engine.statistics().stored_bytes for name in one.names))
+    return peak / (KEYS * VALUE_BYTES)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("mode", ["interval", "never"])
+def test_writers_wait_for_a_slow_disk_only_while_compaction_is_behind(nodes, mode):
+    async def story():
+        async with cluster(nodes, engine="log", storage={**STORAGE, "sync": mode}, limits=LIMITS) as one:
+            one.lives[one.names[-1]].worker.delay_s = SYNC_S
+            # Idle compaction looks for work once a second, so it must have begun before the measurement.
+            await overwrite(one, 100)
+            await one.pass_s(1)
+            assert await overwrite(one, 300) < 2.6
+            await one.pass_s(10)
+            began = one.loop.time()
+            await overwrite(one, 1)
+            assert one.loop.time() - began < SYNC_S / 2
+
+    run(story())
