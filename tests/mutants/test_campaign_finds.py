@@ -19,7 +19,7 @@ SEEDS = range(1, 301)
     [
         (endings.an_outdated_expiry_removes_elements, Law.KEPT, "sessions", "rolling_restart"),
         (endings.an_expiry_ends_only_older_stamps, Law.ENDS, "limiters", ""),
-        (endings.a_hidden_element_waits_for_its_key, Law.GONE, "carts", ""),
+        (endings.a_hidden_element_waits_for_its_key, Law.KEPT, "carts", ""),
         (endings.a_series_is_not_backdated, Law.ORDER, "counters", ""),
         (lone_decisions.any_replica_evicts_volatile_keys, Law.KEPT, "drafts", ""),
         (lone_decisions.a_flush_needs_no_quorum, Law.GONE, "flushes", "isolate"),

@@ -118,6 +118,7 @@ class Nemesis(Faults):
             await self._run_episode(episode, rng)
             if episode.settles:
                 await self.recover()
+            self._trial.episodes_ended += 1
 
     async def _run_episode(self, episode: Episode, rng: random.Random) -> None:
         await self._trial.wait(rng.uniform(0.3, 1))

@@ -84,6 +84,7 @@ class Trial:
         flushes: By bucket, the FLUSHDB commands that were not refused.
         overloaded: The node that crowds of clients should use now, or an empty name.
         stirs: The number of calls of ``stir``.
+        episodes_ended: The number of episodes that are over.
         ever_plain: The buckets that have been plain at any time.
         slowest_ms: The longest round trip that any link has had.
     """
@@ -108,7 +109,7 @@ class Trial:
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
         self.overloaded = ""
-        self.stirs = 0
+        self.stirs = self.episodes_ended = 0
         self._stirred = asyncio.Event()
         self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
         self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}

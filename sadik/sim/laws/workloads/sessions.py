@@ -52,10 +52,15 @@ class Sessions(Workload):
         await asyncio.sleep(self._ttl_ms * self.rng.uniform(least, most) / 1000)
 
     async def _idle_users(self) -> None:
-        """Only renew some sessions. No read repairs their replicas until the trial is over."""
+        """Use new idle sessions in each episode. A later expiry would excuse the loss of an element."""
         client = self.client()
-        sessions = [await self._log_in(client) for _ in range(_IDLE_USERS)]
         while not self.trial.is_over:
+            await self._keep_alive(client, [await self._log_in(client) for _ in range(_IDLE_USERS)])
+
+    async def _keep_alive(self, client: Client, sessions: list[tuple[Ledger, Kind, list[str]]]) -> None:
+        """Only renew some sessions. No read repairs their replicas until the episode is over."""
+        episodes_ended = self.trial.episodes_ended
+        while not self.trial.is_over and self.trial.episodes_ended == episodes_ended:
             renewals = await client.pipeline([kind.renew(one.key, self._ttl_ms) for one, kind, _ in sessions])
             for (ledger, _, _), renewal in zip(sessions, renewals, strict=True):
                 _note_renewal(ledger, renewal)
