@@ -283,7 +283,7 @@ class Batches:
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)
             # These come last, because their answers may come at once and join the values of ``_apply``.
-            if found & _HAS_FALLBACKS:
+            if found & _HAS_FALLBACKS and flight.batch.has_place(columns.FALLBACK):
                 self._run_as_fallback(flight)
             if flight.batch.has_place(_ASKING):
                 self._run_updates(flight)

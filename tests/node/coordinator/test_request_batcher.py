@@ -114,3 +114,19 @@ def test_a_policy_chooses_the_coordinator_of_a_get():
                     await asyncio.gather(*map(node.get, KEYS))
 
     asyncio.run(story())
+
+
+@in_virtual_time
+async def test_a_fallback_request_behind_one_that_is_kept_from_older_nodes():
+    async with core_cluster(7) as cluster:
+        down = cluster.preference(b"k")[:3]
+        entry = cluster.preference(b"k")[3]
+        forwarded = next(
+            key for key in KEYS if entry not in (nodes := cluster.preference(key)[:3]) and {*nodes} - {*down}
+        )
+        node = cluster.node(entry)
+        node.batches.may_forward_contexts = lambda: False
+        await cluster.kill(*down)
+        await cluster.pass_s(5)
+        assert all(await asyncio.gather(node.put(forwarded, b"1"), node.put(b"k", b"2")))
+        assert (await node.get(b"k")).values == [b"2"]
