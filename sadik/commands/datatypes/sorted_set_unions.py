@@ -174,9 +174,9 @@ def _parse_arguments(call: Call, count_at: int, options: frozenset[bytes]) -> _U
     if count < 1:
         name = arguments[0].decode("latin-1").lower()
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
-    keys, rest = arguments[count_at + 1 : count_at + 1 + count], arguments[count_at + 1 + count :]
-    if len(keys) < count:
+    if count >= len(arguments) - count_at:
         raise CommandError(SYNTAX_ERROR)
+    keys, rest = arguments[count_at + 1 : count_at + 1 + count], arguments[count_at + 1 + count :]
     # A wrong type is reported before a wrong option.
     found = [_input_set(call, key) for key in keys]
     weights, scores, limit = [1.0] * count, False, 0

@@ -27,7 +27,7 @@ zdiffstore d 2 a a|exists d|set d text|zunionstore d 1 a|type d|zunionstore d 2 
 zunionstore d 0 a|zunionstore d x a|zinterstore d 5 a|zunionstore a 2 a b|zcard a|zadd i inf x -inf y 0 z
 zadd j -inf x inf y|zunion 2 i j withscores|zunion 1 i weights 0 withscores|zinter 2 i j withscores
 set t text|zunion 2 a t|zunionstore d 1 t|zinter 2 none t|zinter 2 t none|zintercard 1 t|zdiff 1 t
-hset h f v|zunion 1 h
+hset h f v|zunion 1 h|zunion 9223372036854775807 a|zdiffstore d 9223372036854775806 a
 """
 
 
