@@ -15,7 +15,7 @@ import os
 import random
 import time
 import tracemalloc
-from collections import deque
+from collections import defaultdict, deque
 
 import pytest
 
@@ -36,11 +36,13 @@ from tests.api.resp_node import (
     start_world,
 )
 from tests.clocks import HandClock
+from tests.hostile import no_logged_errors
 from tests.kernels.fuzz_resp import Limits, cut, damage, mixed_case, one_command, run, word
 
 MIB = 1 << 20
 CLIENTS = 40
 CHANNELWISE = tuple(name for name, row in table.COMMANDS.items() if row.confirms)
+REFUSALS = (b"has failed on this connection", b"not allowed inside a transaction")
 SECRET = b"sixteen bytes or more"
 LIMITS = Limits(bulk_bytes_max=64 << 10, request_bytes_max=128 << 10, arguments_max=1000)
 # A command that waits has no answer to count, and a published message would count as an answer.
@@ -74,17 +76,31 @@ def conversation(rng: random.Random) -> bytes:
     return data
 
 
-def expected_end(data: bytes, *, authenticated: bool) -> tuple[int, bytes | None]:
-    """The number of replies that must come, and the last one where it is a protocol error."""
+def expected_end(data: bytes, given: list[bytes], *, authenticated: bool) -> tuple[int, bytes | None]:
+    """The number of replies that must come, and the last one where it is a protocol error.
+
+    The replies ``given`` so far show which commands were refused because of an earlier one.
+    """
     *events, end = run(native, LIMITS._replace(authenticated=authenticated, batched=False), [data])
-    replies = 0
+    replies, subscribed = 0, defaultdict(set)
     for event in events:
         name = event[0].lower()
         # These answer once for each channel.
         # A pattern that is too long is refused with all that came with it.
         refused = name == b"psubscribe" and max(map(len, event[1:]), default=0) > PATTERN_BYTES_MAX
+        refused |= replies < len(given) and any(text in given[replies] for text in REFUSALS)
         each = authenticated and name in CHANNELWISE and not refused
-        replies += max(1, len(event) - 1) if each else 1
+        channels = event[1:] if each else []
+        if each and b"un" in name:
+            # Without arguments, it answers for each subscription.
+            known = subscribed[name.replace(b"un", b"")]
+            channels = channels or [*known]
+            known.difference_update(channels)
+        elif each:
+            subscribed[name].update(channels)
+        elif name == b"reset" and len(event) == 1:
+            subscribed.clear()
+        replies += max(1, len(channels))
         if name == b"quit" and table.COMMANDS[b"quit"].arity_fits(len(event)):
             return replies, None
     if isinstance(end, str) and end:
@@ -113,15 +129,19 @@ async def attack(world: World, seed: int, ordinary: Client, *, authenticated: bo
     key, value = b"ordinary:%d" % seed, rng.randbytes(20)
     assert await ordinary.call(b"SET", key, value) == OK
     for client, data in clients:
-        count, error = expected_end(data, authenticated=authenticated)
-        replies = await client.wait(count)
+        replies = client.replies()
+        count, error = expected_end(data, replies, authenticated=authenticated)
+        while len(replies) < count and not client.closed:
+            replies = await client.wait(len(replies) + 1)
+            count, error = expected_end(data, replies, authenticated=authenticated)
         assert len(replies) == count, (seed, data, replies)
         if error is not None:
             assert replies[-1].split(b"'")[0] == error.split(b"'")[0], (seed, data)
             assert client.closed
     await world.settle()
     for client, data in clients:
-        assert len(client.replies()) == expected_end(data, authenticated=authenticated)[0], (seed, data)
+        replies = client.replies()
+        assert len(replies) == expected_end(data, replies, authenticated=authenticated)[0], (seed, data)
         assert not client.transport.received, (seed, data, client.transport.received)
         assert not client.transport.aborted, (seed, data)
         client.shut_writing()
@@ -161,7 +181,8 @@ async def campaign(inputs: int, first_seed: int, *, secret: bytes | None) -> int
     try:
         for number in range(rounds):
             began = time.monotonic()
-            await attack(world, first_seed + number, ordinary, authenticated=secret is None)
+            with no_logged_errors():
+                await attack(world, first_seed + number, ordinary, authenticated=secret is None)
             assert time.monotonic() - began < 30, f"seed {first_seed + number} takes too long"
             clock.now_ms += 10
             if number in (rounds // 2, rounds - 1):
