@@ -73,6 +73,8 @@ def _load(seed: str, item: tuple[Through, float]) -> Load:
     through, seconds = item
 
     async def story(bed: Testbed) -> Load:
+        # Nodes demote each other just after their start, and clients would avoid all replicas.
+        await bed.sleep(1)
         return await bed.load(Mixed(), per_s=PER_S, seconds=seconds, through=through)
 
     return measure(story, steady(nodes=12, sync="interval"), link=MODELS["SSD"].write, seed=seed)
