@@ -84,7 +84,8 @@ class Compaction:
             # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
             # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
             self._sync.sync_soon()
-            if not self._has_work:
+            if self._debt and not self._has_work:
+                # Without its rate limit, the job would poll without any rest.
                 self._pace.pause(_SYNC_POLL_NS)
             self._has_work = True
         return self._has_work
