@@ -49,19 +49,16 @@ class Carts(Workload):
                 await self.trial.idle(rng.uniform(0, 0.5 + len(self._carts) / self.trial.plan.stamina))
                 if draw < 0.4:
                     # If the race has only hidden the item, the next one shows it again.
-                    await self._read(phone, *cart)
+                    await self.read_ledger(phone, *cart)
                     items.append(await self._add(phone, *cart))
                 if draw < 0.4 or rng.random() < 0.5:
-                    await self._read(phone, *cart)
+                    await self.read_ledger(phone, *cart)
                 if self.trial.is_over or cart[0].is_blurred:
                     break
 
     async def _add(self, client: Client, ledger: Ledger, kind: Kind) -> str:
         ledger.added(await client(*kind.add(ledger.key, item := ledger.new_value())), item)
         return item
-
-    async def _read(self, client: Client, ledger: Ledger, kind: Kind) -> None:
-        ledger.read(read := await client(*kind.read(ledger.key)), kind.values(read))
 
     async def _empty(self, client: Client, ledger: Ledger, kind: Kind) -> None:
         ledger.deleted(await client.retry(self.rng.choice(("DEL", "UNLINK")), ledger.key))

@@ -66,7 +66,7 @@ class Sessions(Workload):
                 _note_renewal(ledger, renewal)
             await self._pause()
         for ledger, kind, _ in sessions:
-            await self._read(client, ledger, kind)
+            await self.read_ledger(client, ledger, kind)
 
     async def _user(self, fickleness: float) -> None:
         """Use sessions, one after another. ``fickleness`` is the chance to leave instead of a request."""
@@ -84,7 +84,7 @@ class Sessions(Workload):
                     await self._pause(0.5, 1.5)
                 else:
                     break
-            await self._read(client, ledger, kind)
+            await self.read_ledger(client, ledger, kind)
 
     async def _request(self, client: Client, ledger: Ledger, kind: Kind, values: list[str]) -> None:
         draw = self.rng.random()
@@ -95,7 +95,7 @@ class Sessions(Workload):
             # The last element would take the time to live with it.
             ledger.removed(await client(*kind.remove(ledger.key, value := values.pop())), value)
         elif draw < 0.4:
-            await self._read(client, ledger, kind)
+            await self.read_ledger(client, ledger, kind)
         if not _note_renewal(ledger, await client(*kind.renew(ledger.key, self._ttl_ms))):
             values[:] = [await self._store(client, ledger, kind)]
 
@@ -110,9 +110,6 @@ class Sessions(Workload):
         ledger.added(write, value)
         ledger.renewed(renewal, follows=write)
         return value
-
-    async def _read(self, client: Client, ledger: Ledger, kind: Kind) -> None:
-        ledger.read(read := await client(*kind.read(ledger.key)), kind.values(read))
 
     async def finish(self) -> None:
         await self._pause(1, 1)

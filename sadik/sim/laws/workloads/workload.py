@@ -195,6 +195,10 @@ class Workload(ABC):
         calls = await self.auditor.pipeline(commands)
         return [call if call.done else await self.audit(*call.words) for call in calls]
 
+    async def read_ledger(self, client: Client, ledger: Ledger, kind: Kind) -> None:
+        """Read a collection, and record the result."""
+        ledger.read(read := await client(*kind.read(ledger.key)), kind.values(read))
+
     async def audit_ledgers(self, keys: Sequence[tuple[Ledger, Kind]]) -> None:
         """Record a final read in each ledger."""
         reads = await self.audit_all([kind.read(ledger.key) for ledger, kind in keys])
