@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from sadik.features.caches.replicas import EvictionProtocol
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
 from sadik.kernels import typed, versions
@@ -64,4 +65,11 @@ def a_hidden_element_waits_for_its_key() -> Iterator[None]:
 def a_series_is_not_backdated() -> Iterator[None]:
     """A counter's first increment is added to a concurrent SET, although its reply does not include it."""
     with replaced(FencedBackdating, "series_earliest", lambda self, *arguments: 0):
+        yield
+
+
+@contextmanager
+def a_settle_limits_backdating_at_once() -> Iterator[None]:
+    """In a cache, an update ranks above an eviction's stamp, and so above a blind write that is in flight."""
+    with replaced(EvictionProtocol, "_advance_clock", EvictionProtocol._limit_backdating):
         yield

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from pathlib import Path
+
 import pytest
 
-from sadik.sim.laws.drawing import draw_trial
+from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Law
 from tests.mutants import endings, lone_decisions
 
 SEEDS = range(1, 301)
+REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
 
 
 @pytest.mark.torture
@@ -40,3 +44,11 @@ def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):
                 assert simulate(plan).clean
                 return
     pytest.fail("no seed breaks the law")
+
+
+@pytest.mark.torture
+def test_a_race_with_an_eviction_is_found_within_30_draws_of_its_plan():
+    plan = decode_trial((REGRESSIONS / "an-increment-races-with-a-set-during-an-eviction.json").read_text())
+    with endings.a_settle_limits_backdating_at_once():
+        verdicts = (simulate(replace(plan, seed=seed)) for seed in range(plan.seed, plan.seed + 30))
+        assert any(law is Law.ORDER for verdict in verdicts for law, _ in verdict.violations)

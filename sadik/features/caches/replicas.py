@@ -25,7 +25,7 @@ from sadik.comms.messages import Kind, decoded, encode
 from sadik.comms.time_limits import REQUEST_ROUND_TRIPS
 from sadik.comms.transport import Frame
 from sadik.env.listeners import Listeners
-from sadik.errors import SadikError, Unavailable
+from sadik.errors import ClockError, SadikError, Unavailable
 from sadik.features.caches.conditional import confirmed_tombstones, is_taken_over
 from sadik.features.caches.exclusion import Exclusions
 from sadik.features.caches.messages import (
@@ -104,7 +104,8 @@ class EvictionProtocol(Feature):
         self._stamps |= {
             k: int.from_bytes(v[:8]) for k, v in self._engine.system_items() if k in self._stamps
         }
-        core.store.backdating.evicted = self._stamps[_SETTLED]
+        self._advance_clock(self._stamps[_SETTLED])
+        self._limit_backdating(self._stamps[_SETTLED])
         # The buckets with data from before this start, each with whether it was a cache then.
         self._from_disk = {
             name: name in self._buckets.caches
@@ -410,6 +411,7 @@ class EvictionProtocol(Feature):
         # Only a stamp that the nodes have settled says something about their disks.
         if order.stamp <= self._stamps[_SETTLED]:
             self._record(_FORGOTTEN, order.stamp)
+            self._limit_backdating(order.stamp)
             self.exclusions.end(order.stamp)
         for lot in order.lots:
             (self.tombstones.forget if order.stamp else self.tombstones.give_up)(peer, lot)
@@ -436,7 +438,9 @@ class EvictionProtocol(Feature):
             self._drop_outdated(node, past)
 
     def _drop_outdated(self, node: NodeId, past: Past) -> None:
+        self._limit_backdating(past.stamp)
         if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
+            self._limit_backdating(past.exclusion.stamp)
             self.exclusions.take(past.exclusion)
             self._record(_SETTLED, past.exclusion.stamp)
         if past.stamp <= self._stamps[_SETTLED]:
@@ -466,5 +470,19 @@ class EvictionProtocol(Feature):
             return 0
         ticket = self._engine.system_put(name, stamp.to_bytes(8))
         self._stamps[name] = stamp
-        self._core.store.backdating.evicted = self._stamps[_SETTLED]
+        self._advance_clock(stamp)
         return ticket
+
+    def _advance_clock(self, stamp: int) -> None:
+        """Order later blind writes above the stamp of a ``Settle``, unless it comes from a wrong clock."""
+        with suppress(ClockError):
+            self._core.store.hybrid.observe(stamp)
+
+    def _limit_backdating(self, stamp: int) -> None:
+        """Keep updates above tombstones that this node may lack while another replica still has them.
+
+        This must wait until all nodes have settled. Before that, a blind write below the stamp may be in
+        flight, and would lose to an update that has missed it.
+        """
+        backdating = self._core.store.backdating
+        backdating.evicted = max(backdating.evicted, stamp)

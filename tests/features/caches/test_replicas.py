@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from sadik.errors import Unavailable
-from sadik.features.caches.messages import Bury, EvictRequest, Exclusion, Settle, Used
+from sadik.features.caches.messages import Bury, EvictRequest, Exclusion, Forget, Settle, Used
 from sadik.features.caches.tombstones import tombstone_of
+from sadik.ids import stamp_at
 from sadik.kernels import digest
 from tests.features.caches.harness import cache_on
 from tests.node.cluster import BUCKET, run
@@ -137,6 +138,23 @@ def test_the_settled_timestamp_only_rises_and_survives_a_power_cut():
                 await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp)))
             cache.one.crash("n2").power_cut(random.Random(1), "none")
             assert (await cache.one.restart("n2")).store.backdating.evicted == 5
+
+    run(story())
+
+
+def test_backdating_is_limited_only_after_all_clocks_have_passed_the_settled_timestamp():
+    async def story():
+        async with by_hand() as (cache, replicas):
+            store, mark = cache.one.node("n2").store, cache.one.node("n1").members.view.layout.mark
+            stamp = store.hybrid.wall() + stamp_at(300)
+            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp)))
+            assert store.backdating.evicted == 0
+            assert store.stamp_above(0) > stamp
+            replicas.tell("n2", Forget([], stamp))
+            await cache.one.pass_s(0.01)
+            assert store.backdating.evicted == stamp
+            await replicas._endpoint.call("n2", EvictRequest(Settle(mark, stamp + stamp_at(60_000))))
+            assert store.stamp_above(0) < stamp + stamp_at(1000)
 
     run(story())
 
