@@ -32,6 +32,7 @@ _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
 _OVERLOAD_SHARE: Final = 0.12
 _BACKPRESSURE_SHARE: Final = 0.1
+_FOCUSED_SHARE: Final = 0.08
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
@@ -100,6 +101,8 @@ def draw_trial(seed: int) -> TrialPlan:
         plan = replace(plan, nodes=shape[0], sites=shape[1], processes=plan.processes * (shape[0] < 5))
     if has_absence(seed):
         plan = _with_absence(random.Random(f"absent nodes {seed}"), plan, keeps_size=shape is not None)
+    elif shape is None and (focus := random.Random(f"focus {seed}")).random() < _FOCUSED_SHARE:
+        return _focused(focus, plan)
     rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
     if plan.nodes > REPLICAS + 1 or plan.processes or plan.absent:
         # The cost of a trial grows with the square of its processes.
@@ -115,6 +118,16 @@ def draw_trial(seed: int) -> TrialPlan:
     plan = _with_bursts(random.Random(f"overload {seed}"), plan)
     plan = plan if shape is None else across_sites(of_sites, plan)
     return _with_overload(random.Random(f"crowd {seed}"), plan)
+
+
+def _focused(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """A trial with default settings, one act and its sensitive workload. Other parts would mask its harm."""
+    act = rng.choice([fault for fault in _SENSITIVE_WORKLOADS if fault in ACTS])
+    bucket = BucketPlan("app", (_SENSITIVE_WORKLOADS[act],))
+    # Broken links matter only with a fallback.
+    nodes = REPLICAS + (act == "break_links")
+    episodes = tuple(episodes_of(rng, [act]))
+    return TrialPlan(plan.seed, nodes, (bucket,), episodes, link_ms=plan.link_ms, skew_ms=plan.skew_ms)
 
 
 def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:
