@@ -256,8 +256,8 @@ cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? N
     made.places = last.before + last.places
     return made
 
-cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:
-    """Move a table to a new allocation; the tail is made longer until all fit."""
+cdef inline int64_t rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:
+    """Move a table to a new allocation, with a tail as long as needed. Returns the sum of the keys' distances."""
     cdef uint64_t place, own, target, distance
     cdef Slot* slots
     cdef Table made
@@ -296,22 +296,14 @@ cdef inline int rebuild(Table* table, uint64_t capacity, uint64_t tail, bint cro
     free(table.slots)
     free(table.crowds)
     table[0] = made
-    return 0
+    return distance
 
-cdef inline uint64_t shrink_table(Table* table) except? 0:
-    """Make a table smaller if a quarter of it is empty; returns the number of slots that were looked at.
-
-    A walk that removes keys in the order of their digests leaves the rest at one end. In a smaller table
-    they would form one long run, so such a table waits.
-    """
-    cdef uint64_t place, own, target = 0, distance = 0, looked = table.allocated
+cdef inline bint try_resize(Table* table, uint64_t capacity, uint64_t distance_max) except -1:
+    """Rebuild a table with another capacity, unless the sum of the keys' distances would exceed `distance_max`."""
+    cdef uint64_t place, own, target = 0, distance = 0
     cdef Table made = table[0]
-    if table.capacity <= 2 * CAPACITY_MIN or <uint64_t>table.used * 4 >= <uint64_t>table.capacity * 3:
-        return 0
-    if table.uneven and max(table.used, table.uneven) - min(table.used, table.uneven) <= table.uneven >> 5:
-        return 0
-    made.capacity = <uint32_t>max(<uint64_t>CAPACITY_MIN, <uint64_t>table.used * 6 // 5)
-    made.crowds = make_crowds(table, made.capacity)
+    made.capacity = <uint32_t>capacity
+    made.crowds = make_crowds(table, capacity)
     for place in range(table.allocated):
         if table.slots[place].meta:
             own = home(&made, table.slots[place].high, table.slots[place].low)
@@ -319,15 +311,28 @@ cdef inline uint64_t shrink_table(Table* table) except? 0:
             distance += target - own
             target += 1
     free(made.crowds)
-    if distance > <uint64_t>table.used * DISTANCE_MAX:
+    if distance <= distance_max:
+        rebuild(table, capacity, max(target, capacity) - capacity + 4 + (capacity >> 6), True)
+    return distance <= distance_max
+
+cdef inline uint64_t shrink_table(Table* table) except? 0:
+    """Make a table smaller if a quarter of it is empty; returns the number of slots that were looked at.
+
+    A walk that removes keys in the order of their digests leaves the rest at one end. In a smaller table
+    they would form one long run, so such a table waits.
+    """
+    cdef uint64_t looked = table.allocated, capacity = max(<uint64_t>CAPACITY_MIN, <uint64_t>table.used * 6 // 5)
+    if table.capacity <= 2 * CAPACITY_MIN or <uint64_t>table.used * 4 >= <uint64_t>table.capacity * 3:
+        return 0
+    if table.uneven and max(table.used, table.uneven) - min(table.used, table.uneven) <= table.uneven >> 5:
+        return 0
+    if not try_resize(table, capacity, <uint64_t>table.used * DISTANCE_MAX):
         table.uneven = table.used
-    else:
-        rebuild(table, made.capacity, max(target, <uint64_t>made.capacity) - made.capacity + 4 + (made.capacity >> 6), True)
     return looked
 
 cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
     """Open an empty slot for a new digest, in digest order. The caller fills the slot and counts it."""
-    cdef uint64_t place, gap
+    cdef uint64_t place, gap, distance
     # A table grows by an eighth when it is nine tenths full. So a key takes 36 to 41 bytes.
     if (<uint64_t>table.used + 1) * 10 > <uint64_t>table.capacity * 9:
         try:
@@ -347,7 +352,11 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
         if table.pushed > table.allocated >> 1:
             # Moving slots has cost as much as a rebuild by now. A rebuild gives the grown crowds more slots.
             try:
-                rebuild(table, table.capacity, table.allocated - table.capacity, True)
+                distance = rebuild(table, table.capacity, table.allocated - table.capacity, True)
+                # One end of a table overflows if keys arrive while a walk empties the other end. Growth then cuts
+                # the distances to less than a quarter. With evenly spread keys it only halves them.
+                if table.distances != NULL:
+                    try_resize(table, <uint64_t>table.capacity + (table.capacity >> 3), distance >> 2)
             except MemoryError:
                 table.pushed = 0
         elif gap < table.allocated - 1:

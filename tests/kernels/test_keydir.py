@@ -8,6 +8,7 @@ import signal
 import struct
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -501,3 +502,31 @@ def test_removals_of_neighbours_leave_all_other_keys(seed):
         left = [key for key in left if key not in gone]
         assert bench.keydir.present(keys) == [row[0] for row in bench.keydir.scan(b"", LAST, 1000)] == left
         assert len(bench.keydir) == bench.keydir.count(1) == len(left)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("size", [1, 20])
+def test_new_keys_stay_cheap_while_a_walk_removes_the_old_ones(size):
+    """Garbage collection goes in digest order, and all keys of a hash tag are in one table."""
+    rng, keydir, codec = random.Random(size), native.Keydir(1), records.Codec(bytes(16))
+    handle = keydir.attach(bytes(1 << 20), bytes(16), 0)
+
+    def draw(count):
+        fronts = [rng.randbytes(8) for _ in range(count // size)]
+        return [(front + rng.randbytes(8), b"", b"") for front in fronts for _ in range(size)]
+
+    def put(items, flags=0):
+        laid, begun_s = codec.encode_many(0, 1, items, 1, flags), time.thread_time()
+        keydir.put(handle, 0, laid)
+        return time.thread_time() - begun_s
+
+    old, steps = draw(400_000), range(0, 400_000, 2000)
+    filling_s, walking_s = sum(put(old[at : at + 2000]) for at in steps), 0
+    old.sort()
+    for at in steps:
+        put(old[at : at + 2000], records.FLAG_REMOVED)
+        walking_s += put(draw(1000))
+        keydir.shrink(1 << 17)
+    assert len(keydir) == 200_000
+    assert walking_s < 8 * filling_s
+    assert keydir.bytes_used() < 48 * len(keydir)
