@@ -25,7 +25,7 @@ from typing import NamedTuple
 from urllib.request import Request, urlopen
 
 from benchmarks.compare.baseline import without_drift
-from benchmarks.compare.servers import redis, sadik
+from benchmarks.compare.servers import LoadFailed, redis, sadik
 from sadik.client.replies import encode
 from sadik.env.platforms import raise_open_files
 
@@ -140,13 +140,19 @@ class Burst(NamedTuple):
 
 
 def capacity_of(clients: Clients, seconds: float) -> float:
-    """Measure a closed loop, once the servers have worked off what an earlier burst has left."""
+    """Measure a closed loop, once the servers have worked off what an earlier burst has left.
+
+    Raises:
+        LoadFailed: No request succeeded.
+    """
     for _ in range(RECOVERY_MAX_S):
         clients.outcomes.clear()
         clients.run(seconds / 6, clients=60)
         if set(clients.outcomes) == {"ok"}:
             break
-    return max(1, clients.run(seconds / 2, clients=60))
+    if capacity := clients.run(seconds / 2, clients=60):
+        return capacity
+    raise LoadFailed(f"no request succeeded: {dict(clients.outcomes)}")
 
 
 def burst(

@@ -128,15 +128,9 @@ def redis(
         for number in range(copies):
             data = Path(directory, f"redis{base_port + number}")
             data.mkdir()
-            command = [
-                program,
-                "--port",
-                str(base_port + number),
-                "--bind",
-                "127.0.0.1",
-                "--appendonly",
-                "yes",
-            ]
+            command = [program, "--port", str(base_port + number), "--bind", "127.0.0.1"]
+            # In protected mode, Redis 7.0 accepts no source address but 127.0.0.1.
+            command += ["--protected-mode", "no", "--appendonly", "yes"]
             command += ["--appendfsync", "everysec", "--save", "", "--dir", str(data)]
             command += ["--repl-diskless-sync-delay", "0"]
             # Rewriting would go on while the next one is under load.
