@@ -78,8 +78,11 @@ def test_workloads_with_the_same_keys_never_share_a_bucket():
 
 @pytest.mark.torture
 @pytest.mark.timeout(5400)
-def test_an_hour_of_the_campaign_breaks_no_law(tmp_path: Path) -> None:
-    assert "checked: reads" in torture(tmp_path, "--laws", "--minutes", "60")
+def test_an_hour_of_the_campaign_breaks_no_law(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    text = torture(tmp_path, "--laws", "--minutes", "60")
+    with capsys.disabled():
+        print(f"\n{text}")
+    assert "checked: reads" in text
 
 
 @pytest.mark.torture
