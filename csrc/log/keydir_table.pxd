@@ -5,6 +5,8 @@
 # A *crowd* is a group of keys that share the first half of their digest, as the elements of one collection do. A large
 # crowd gets a range of slots of its own. The second half of the digest gives a key's home in that range. Leading bits
 # that all keys of the crowd share are skipped, because hints share some.
+# The other keys may be *skewed*: those of one hash tag, or those that arrive or go in digest order. Such a table divides
+# its digests into equal bins, and gives each bin slots for its number of keys.
 # Small crowds push keys far from their homes. Such a table notes the distance of the last search for every eight homes, and
 # the next search starts there. A wrong distance only costs time.
 # Invariants: slots between a key's home and its place are all taken; no place is below its home; a run never wraps (there is
@@ -45,6 +47,9 @@ cdef enum:
     CAPACITY_MIN = 8
     CROWD_MIN = 64
     DISTANCE_MAX = 256  # the greatest mean distance of keys from their homes in a shrunk table
+    BIN_BITS = 10
+    BINS = 1024
+    SKEW_MIN = 2048     # a table is skewed if keys overflow a bin by this many slots, and by a 64th of its keys
 
 cdef struct Slot:
     uint64_t high       # digest, first half as a big-endian number
@@ -61,9 +66,10 @@ cdef struct Crowd:
     uint32_t places
     uint32_t shared     # leading bits of `low` that all of its keys had when it was made
 
-cdef struct Crowds:     # the sorted crowds follow this struct
+cdef struct Crowds:     # the sorted crowds follow this struct, and then the bins
     uint32_t count
     uint32_t places
+    uint32_t* bins      # the first home of each bin, and the end of the last; NULL: the table is not skewed
 
 cdef struct Table:
     Slot* slots
@@ -72,7 +78,8 @@ cdef struct Table:
     uint32_t capacity   # homes are 0 .. capacity - 1
     uint32_t allocated  # capacity and tail
     uint32_t used
-    uint32_t bits       # leading bits of the digest that all keys of the table share
+    uint16_t bits       # leading bits of the digest that all keys of the table share
+    uint16_t front      # the bin of the last key whose insertion caused a rebuild
     uint32_t pushed     # slots that were moved to make room since the last rebuild, in sixteens
     uint32_t uneven     # `used` when the keys were too uneven for a smaller table; 0: they were not
 
@@ -117,7 +124,13 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
     """A key's home in a table with crowds. It lies after the slots of all earlier crowds."""
     cdef const Crowd* crowds = <const Crowd*>(table.crowds + 1)
     cdef uint32_t first = 0, stop = table.crowds.count, middle
-    cdef uint64_t place = scaled(high, table.bits, table.capacity - table.crowds.places)
+    cdef const uint32_t* own = table.crowds.bins
+    cdef uint64_t place
+    if own == NULL:
+        place = scaled(high, table.bits, table.capacity - table.crowds.places)
+    else:
+        own += scaled(high, table.bits, BINS)
+        place = own[0] + scaled(high, table.bits + BIN_BITS, own[1] - own[0])
     while first < stop:
         middle = (first + stop) >> 1
         if crowds[middle].high < high:
@@ -214,8 +227,8 @@ cdef inline uint64_t table_bytes(uint64_t allocated) noexcept nogil:
     """Return the bytes of a table with `allocated` slots. Every eight slots need one more byte for their distance."""
     return allocated * sizeof(Slot) + ((allocated + (1 << HOMES_BITS) - 1) >> HOMES_BITS)
 
-cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd* out) noexcept nogil:
-    """Find the large crowds, and give each its share of `capacity`; returns their number."""
+cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd* out, uint32_t* counts) noexcept nogil:
+    """Return the number of large crowds. Either give each its share of `capacity`, or count the other keys by bin."""
     cdef Py_ssize_t found = 0
     cdef uint64_t place, high = 0, low = 0, last = 0, keys = 0, before = 0
     for place in range(<uint64_t>table.allocated + 1):
@@ -235,25 +248,65 @@ cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd*
                 out[found].places = <uint32_t>(keys * capacity // table.used)
                 before += out[found].places
             found += 1
+        elif counts != NULL:
+            counts[scaled(high, table.bits, BINS)] += <uint32_t>keys
         if place < table.allocated:
             high = table.slots[place].high
             low = last = table.slots[place].low
             keys = 1
     return found
 
+cdef inline bint is_skewed(const Table* table, uint64_t capacity, const uint32_t* counts, uint64_t keys) noexcept nogil:
+    """Whether the `keys` outside large crowds would overflow bins of equal size."""
+    cdef uint64_t i, reach = 0, places = keys * capacity // table.used
+    for i in range(<uint64_t>BINS):
+        reach = max(reach, places * i >> BIN_BITS) + counts[i]
+        if reach > (places * (i + 1) >> BIN_BITS) + SKEW_MIN + (keys >> 6):
+            return True
+    return False
+
+cdef inline void fill_bins(uint32_t* bins, const uint32_t* counts, uint64_t keys, uint64_t places, uint32_t front) noexcept nogil:
+    """Divide `places` among the bins. Each gets seven for six keys, if there are so many.
+
+    Half of the rest goes to the bins from `front` on, where keys in digest order arrive next. All bins share the other half.
+    """
+    cdef uint64_t i, counted = 0, given = 0, needed = min(places, keys * 7 // 6)
+    cdef uint64_t ahead = (places - needed) >> 1, even = places - needed - ahead
+    cdef uint64_t expected = <uint64_t>max(counts[front], counts[front - (front > 0)]) * 7 // 6
+    bins[0] = 0
+    for i in range(<uint64_t>BINS):
+        counted += counts[i]
+        if i >= front:
+            given = min(ahead, given + expected)
+        bins[i + 1] = <uint32_t>(counted * needed // keys + given + (even * (i + 1) >> BIN_BITS))
+
+cdef inline uint64_t crowds_bytes(uint64_t count, bint skewed) noexcept nogil:
+    return sizeof(Crowds) + count * sizeof(Crowd) + skewed * (BINS + 1) * sizeof(uint32_t)
+
 cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? NULL:
-    cdef Py_ssize_t count = find_crowds(table, capacity, NULL)
+    """Plan the homes of a table's keys; NULL if evenly spread homes will do."""
+    cdef uint32_t counts[BINS]
+    cdef uint64_t i, keys = 0
     cdef Crowds* made
-    cdef Crowd* last
-    if count == 0:
+    cdef Crowd* crowds
+    memset(counts, 0, sizeof(counts))
+    cdef Py_ssize_t count = find_crowds(table, capacity, NULL, counts)
+    for i in range(<uint64_t>BINS):
+        keys += counts[i]
+    cdef bint skewed = keys > SKEW_MIN and is_skewed(table, capacity, counts, keys)
+    if count == 0 and not skewed:
         return NULL
-    made = <Crowds*>malloc(sizeof(Crowds) + count * sizeof(Crowd))
+    made = <Crowds*>malloc(crowds_bytes(count, skewed))
     if made == NULL:
         raise MemoryError()
-    find_crowds(table, capacity, <Crowd*>(made + 1))
-    last = <Crowd*>(made + 1) + count - 1
-    made.count = <uint32_t>count
-    made.places = last.before + last.places
+    crowds = <Crowd*>(made + 1)
+    made.count, made.places, made.bins = <uint32_t>count, 0, NULL
+    if count:
+        find_crowds(table, capacity, crowds, NULL)
+        made.places = crowds[count - 1].before + crowds[count - 1].places
+    if skewed:
+        made.bins = <uint32_t*>(crowds + count)
+        fill_bins(made.bins, counts, keys, capacity - made.places, table.front)
     return made
 
 cdef inline int64_t rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:
@@ -272,7 +325,7 @@ cdef inline int64_t rebuild(Table* table, uint64_t capacity, uint64_t tail, bint
             raise MemoryError()
         made.slots = slots
         made.distances = <uint8_t*>(slots + capacity + tail)
-        made.bits = table.bits
+        made.bits, made.front = table.bits, table.front
         made.capacity = <uint32_t>capacity
         made.allocated = <uint32_t>(capacity + tail)
         target = distance = 0
@@ -318,8 +371,8 @@ cdef inline bint try_resize(Table* table, uint64_t capacity, uint64_t distance_m
 cdef inline uint64_t shrink_table(Table* table) except? 0:
     """Make a table smaller if a quarter of it is empty; returns the number of slots that were looked at.
 
-    A walk that removes keys in the order of their digests leaves the rest at one end. In a smaller table
-    they would form one long run, so such a table waits.
+    A walk that removes the keys of a large crowd in order leaves the rest at one end. In a smaller table they
+    would form one long run, so such a table waits.
     """
     cdef uint64_t looked = table.allocated, capacity = max(<uint64_t>CAPACITY_MIN, <uint64_t>table.used * 6 // 5)
     if table.capacity <= 2 * CAPACITY_MIN or <uint64_t>table.used * 4 >= <uint64_t>table.capacity * 3:
@@ -330,11 +383,27 @@ cdef inline uint64_t shrink_table(Table* table) except? 0:
         table.uneven = table.used
     return looked
 
+cdef inline int spread(Table* table) except -1:
+    """Rebuild a table whose insertions move many slots. Grown crowds and bins get more slots."""
+    cdef uint64_t roomy = <uint64_t>table.used * 7 // 5
+    cdef uint64_t distance = rebuild(table, table.capacity, table.allocated - table.capacity, True)
+    if table.crowds != NULL and table.crowds.bins != NULL:
+        # Nobody knows in which bins the next keys arrive, so a skewed table needs more free slots.
+        if table.capacity < roomy - (roomy >> 4):
+            rebuild(table, roomy, 4 + (roomy >> 6), True)
+        table.uneven = table.used
+    elif table.distances != NULL:
+        # One end of a crowd overflows if keys arrive while a walk empties the other end. Growth then cuts the
+        # distances to less than a quarter. With evenly spread keys it only halves them.
+        try_resize(table, <uint64_t>table.capacity + (table.capacity >> 3), distance >> 2)
+    return 0
+
 cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
     """Open an empty slot for a new digest, in digest order. The caller fills the slot and counts it."""
-    cdef uint64_t place, gap, distance
+    cdef uint64_t place, gap
     # A table grows by an eighth when it is nine tenths full. So a key takes 36 to 41 bytes.
     if (<uint64_t>table.used + 1) * 10 > <uint64_t>table.capacity * 9:
+        table.front = <uint16_t>scaled(high, table.bits, BINS)
         try:
             rebuild(
                 table, max(CAPACITY_MIN, table.capacity + (table.capacity >> 3) + 1), 4 + (table.capacity >> 6),
@@ -350,13 +419,10 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
         while table.slots[gap].meta:
             gap += 1
         if table.pushed > table.allocated >> 1:
-            # Moving slots has cost as much as a rebuild by now. A rebuild gives the grown crowds more slots.
+            # Moving slots has cost as much as a rebuild by now.
+            table.front = <uint16_t>scaled(high, table.bits, BINS)
             try:
-                distance = rebuild(table, table.capacity, table.allocated - table.capacity, True)
-                # One end of a table overflows if keys arrive while a walk empties the other end. Growth then cuts
-                # the distances to less than a quarter. With evenly spread keys it only halves them.
-                if table.distances != NULL:
-                    try_resize(table, <uint64_t>table.capacity + (table.capacity >> 3), distance >> 2)
+                spread(table)
             except MemoryError:
                 table.pushed = 0
         elif gap < table.allocated - 1:

@@ -504,29 +504,61 @@ def test_removals_of_neighbours_leave_all_other_keys(seed):
         assert len(bench.keydir) == bench.keydir.count(1) == len(left)
 
 
+class OneTable:
+    """An index with one table, as for the keys of one hash tag. ``put`` returns its CPU time."""
+
+    def __init__(self, size):
+        self.size, self.rng, self.keydir = size, random.Random(size), native.Keydir(1)
+        self.handle = self.keydir.attach(bytes(1 << 20), bytes(16), 0)
+
+    def draw(self, count, prefix=b""):
+        """The digests of collections with ``size`` records each."""
+        fronts = [prefix + self.rng.randbytes(8 - len(prefix)) for _ in range(count // self.size)]
+        return [front + self.rng.randbytes(8) for front in fronts for _ in range(self.size)]
+
+    def put(self, digests, flags=0):
+        codec, took_s = records.Codec(bytes(16)), 0
+        for at in range(0, len(digests), 2000):
+            laid = codec.encode_many(0, 1, [(one, b"", b"") for one in digests[at : at + 2000]], 1, flags)
+            begun_s = time.thread_time()
+            self.keydir.put(self.handle, 0, laid)
+            took_s += time.thread_time() - begun_s
+        return took_s
+
+    def holds(self, digests):
+        in_order = [digest for digest, _ in self.keydir.keys_after(b"", len(digests) + 1)]
+        return in_order == sorted(digests) and all(map(self.keydir.find, digests))
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("size", [1, 20])
 def test_new_keys_stay_cheap_while_a_walk_removes_the_old_ones(size):
-    """Garbage collection goes in digest order, and all keys of a hash tag are in one table."""
-    rng, keydir, codec = random.Random(size), native.Keydir(1), records.Codec(bytes(16))
-    handle = keydir.attach(bytes(1 << 20), bytes(16), 0)
-
-    def draw(count):
-        fronts = [rng.randbytes(8) for _ in range(count // size)]
-        return [(front + rng.randbytes(8), b"", b"") for front in fronts for _ in range(size)]
-
-    def put(items, flags=0):
-        laid, begun_s = codec.encode_many(0, 1, items, 1, flags), time.thread_time()
-        keydir.put(handle, 0, laid)
-        return time.thread_time() - begun_s
-
-    old, steps = draw(400_000), range(0, 400_000, 2000)
-    filling_s, walking_s = sum(put(old[at : at + 2000]) for at in steps), 0
+    """Garbage collection goes in digest order."""
+    table = OneTable(size)
+    old, new = table.draw(400_000), table.draw(200_000)
+    filling_s, walking_s = table.put(old), 0
     old.sort()
-    for at in steps:
-        put(old[at : at + 2000], records.FLAG_REMOVED)
-        walking_s += put(draw(1000))
-        keydir.shrink(1 << 17)
-    assert len(keydir) == 200_000
+    for at in range(0, 200_000, 1000):
+        table.put(old[2 * at : 2 * at + 2000], records.FLAG_REMOVED)
+        walking_s += table.put(new[at : at + 1000])
+        table.keydir.shrink(1 << 17)
+    assert table.holds(new)
     assert walking_s < 8 * filling_s
-    assert keydir.bytes_used() < 48 * len(keydir)
+    assert table.keydir.bytes_used() < 48 * len(new)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("size", [1, 20, 100])
+@pytest.mark.parametrize("skew", ["digest order", "hash tags"])
+def test_skewed_keys_are_inserted_about_as_fast_as_even_ones(skew, size):
+    """A start and compaction index the removals of garbage collection, which are in digest order."""
+    table, even = OneTable(size), OneTable(size)
+    digests = [table.rng.randbytes(16) for _ in range(20_000)]
+    if skew == "digest order":
+        digests += sorted(table.draw(300_000))
+    else:
+        pairs = zip(table.draw(150_000, b"\x00"), table.draw(150_000, b"\x77"), strict=True)
+        digests += [digest for pair in pairs for digest in pair]
+    assert table.put(digests) < 8 * even.put(even.draw(len(digests)))
+    assert table.holds(digests)
+    assert table.keydir.bytes_used() < 48 * len(digests)
