@@ -26,6 +26,8 @@ _DEBT_FULL = 1.7
 
 Its share of the time then rises, and is greatest at the second multiple plus two segments.
 """
+_PEAK_HALF_LIFE_NS = 60_000_000_000
+"""The live data counts at its recent peak. After a mass delete the log is too large, but it does not grow."""
 _DEBT_SHARE_MAX = 0.9
 _DEBT_STEP_NS_MAX = 50_000_000
 _DEBT_STEPS_MAX = 256
@@ -57,7 +59,8 @@ class Compaction:
         self._rate, self._segment_bytes = rate, segment_bytes
         self._cold_reads = cold_reads_of(engine)
         self._pace = Pace(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
-        self._debt, self._has_work = 0.0, False
+        self._debt = self._peak_bytes = 0.0
+        self._has_work = False
         self._measured_ns = self._ended_ns = 0
 
     def job(self, name: str) -> BackgroundJob:
@@ -66,7 +69,7 @@ class Compaction:
     def step(self) -> bool:
         """Do one step, or several in a row while in debt; True if there is more to do."""
         began_ns = self._now_ns()
-        if self._has_work and began_ns - self._measured_ns >= _DEBT_INTERVAL_NS:
+        if began_ns - self._measured_ns >= _DEBT_INTERVAL_NS:
             self._measure_debt(began_ns)
         # A busy event loop calls this rarely, so the share must also set the length of the step.
         share = self._debt * _DEBT_SHARE_MAX
@@ -93,8 +96,10 @@ class Compaction:
     def _measure_debt(self, now_ns: int) -> None:
         """Set the debt, which rises from 0 to 1 as the log approaches its planned size."""
         figures = self._engine.statistics()
-        start = _DEBT_START * figures.live_bytes + self._segment_bytes
-        span = (_DEBT_FULL - _DEBT_START) * figures.live_bytes + self._segment_bytes
+        decay = 0.5 ** ((now_ns - self._measured_ns) / _PEAK_HALF_LIFE_NS)
+        self._peak_bytes = max(figures.live_bytes, self._peak_bytes * decay)
+        start = _DEBT_START * self._peak_bytes + self._segment_bytes
+        span = (_DEBT_FULL - _DEBT_START) * self._peak_bytes + self._segment_bytes
         self._debt, self._measured_ns = min(1.0, max(0.0, (figures.stored_bytes - start) / span)), now_ns
         self._pace.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
         if (rate := 0 if self._debt else self._rate) != self._pace.bytes_per_second_max:

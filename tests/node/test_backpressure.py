@@ -43,3 +43,23 @@ def test_writers_wait_for_a_slow_disk_only_while_compaction_is_behind(nodes, mod
             assert one.loop.time() - began < SYNC_S / 2
 
     run(story())
+
+
+def test_writers_do_not_wait_for_the_compaction_of_a_mass_delete():
+    """The log is far above the live data then, but it does not grow."""
+
+    async def story():
+        async with cluster(1, engine="log", storage={**STORAGE, "sync": "interval"}, limits=LIMITS) as one:
+            one.lives["n1"].worker.delay_s = SYNC_S
+            for value in (bytes(VALUE_BYTES), b""):
+                await one.pass_s(2)
+                for key in random.Random(len(value)).sample(range(KEYS), KEYS):
+                    await one.answer(one.submit("n1", [(SET, b"%d" % key, value)]))
+            for _ in range(500):
+                began = one.loop.time()
+                await one.answer(one.submit("n1", [(SET, b"other", b"")]))
+                assert one.loop.time() - began < SYNC_S / 2
+                await one.pass_s(0.03)
+            assert one.node("n1").engine.statistics().stored_bytes < KEYS * VALUE_BYTES / 4
+
+    run(story())
