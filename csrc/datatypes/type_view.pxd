@@ -95,6 +95,34 @@ cdef inline bint tells_expiry(const uint8_t* head, const uint8_t* body, int kind
     return kind == 0 or (created > bottom and (created != stamp_of(head) or expires_of(head) >= 0))
 
 
+cdef inline uint64_t earlier_end(const Set* source, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
+    """The latest expiry of a collection that had ended before the creation that all newer heads name."""
+    cdef Py_ssize_t i, j
+    cdef uint64_t end, created, found = 0
+    cdef const uint8_t* head = source.heads
+    cdef const uint8_t* body = source.bodies
+    cdef const uint8_t* other
+    cdef const uint8_t* other_body
+    for i in range(source.value_count):
+        if is_head(head) and 0 <= expires_of(head) <= now_ms and tells_expiry(head, body + metadata_bytes(head), kind, bottom):
+            end = max(min(<uint64_t>expires_of(head), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(head))
+            created, other, other_body = 0, source.heads, source.bodies
+            for j in range(source.value_count):
+                if is_head(other) and stamp_of(other) > stamp_of(head) and tells_expiry(
+                    other, other_body + metadata_bytes(other), kind, bottom
+                ):
+                    created = load64(other_body + metadata_bytes(other) + 8)
+                    if created <= end:
+                        break
+                other_body += body_bytes(other)
+                other += HEAD_BYTES
+            if created > end:
+                found = max(found, end)
+        body += body_bytes(head)
+        head += HEAD_BYTES
+    return found
+
+
 cdef inline bint may_lapse(const Set* source) noexcept nogil:
     """Whether the head of a hash says that all fields may expire before the key does."""
     cdef Py_ssize_t i
@@ -229,6 +257,8 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
                 out.expires = expires_of(head)
             offset += body_bytes(head)
             head += HEAD_BYTES
+        if out.kind and source.value_count > 1:
+            reset = max(reset, earlier_end(source, out.kind, reset, now_ms))
         out.bottom = reset
         if 0 <= out.expires <= now_ms:
             # A fast clock may have stamped the key after its expiry. The head's stamp is above all that it has seen.

@@ -139,6 +139,20 @@ def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: i
     return not kind or (created > bottom and (created != value.stamp or value.expires_at_ms >= 0))
 
 
+def _earlier_end(called: Sequence[Value], now_ms: int) -> int:
+    """The latest expiry of a collection that had ended before the creation that all newer heads name.
+
+    Their writers had not heard of it, so they do not renew it. ``called`` are the heads that tell an expiry.
+    """
+    ends = [0]
+    for one in called:
+        end = max(min(one.expires_at_ms, 2**48 - 1) << 16, one.stamp)
+        newer = [_HEAD.unpack(other.payload)[1] for other in called if other.stamp > one.stamp]
+        if 0 <= one.expires_at_ms <= now_ms and min(newer, default=0) > end:
+            ends.append(end)
+    return max(ends)
+
+
 def may_lapse(data: bytes) -> bool:
     """Whether a head of a key has metadata. Such a head says that all fields may expire before the key."""
     return any(_head(value) and value.metadata for value in decode(data)[1])
@@ -206,6 +220,8 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
         expires_at_ms = newest.expires_at_ms
     if value is not None and value.flags == TOMBSTONE:
         value = None
+    if kind:
+        bottom = max(bottom, _earlier_end(called, now_ms))
     if 0 <= expires_at_ms <= now_ms:
         bottom = max(bottom, expires_at_ms << 16, *(one.stamp for one in called))
         expires_at_ms, value = -1, None

@@ -188,6 +188,9 @@ def prune_key(
             one for one in heads if _sets_expiry(one) and (not one.payload[16] or _creation(one)[0] > bottom)
         ]
         kept.update({one.payload[16]: one for one in sorted(expiries, key=_age)}.values())
+        if bottom < view.bottom:
+            # An earlier expiry may have ended the elements from before the creation.
+            kept.update(one for one in expiries if max(one.expires_at_ms << 16, one.stamp) == view.bottom)
         ends = max(untyped, key=_age, default=None)
         if ends and (ends == view.value or ends.stamp >= tombstone_horizon or ends.stamp == view.bottom):
             kept.add(ends)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from sadik.errors import WrongType
 from sadik.features.collections.pruning import prune_element, reopen
 from sadik.kernels import typed, versions
+from sadik.kernels.reference import typed as reference_typed
 from sadik.node.data.pruning import expired_head, prune_key
 from sadik.node.data.records import DotSource, Record, RecordOwner
 from tests.kernels.typed_cases import NOW, stamp, typed_sets
@@ -256,3 +257,39 @@ def test_the_shortcut_for_an_expired_counter_spares_the_totals_of_other_replicas
     assert left == reduced(data)
     prolonged = versions.merge(data, head(first + 2, NOW + DAY))
     assert shown(versions.merge(left, prolonged)) == shown(prolonged) != shown(data)
+
+
+@pytest.mark.parametrize("twin", [typed, reference_typed])
+@pytest.mark.parametrize(("created_ms", "bottom_ms"), [(NOW - 10, NOW - 100), (NOW - 200, 0)])
+def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_elements(
+    twin, created_ms, bottom_ms
+):
+    """The writer was on the side of a network partition that had no replica."""
+
+    def head(actor, created_ms, expiry_ms):
+        payload = typed.head_payload(0, created_ms << 16, typed.HASH)
+        value = versions.Value(actor, (created_ms + 1) << 16, 0, typed.HEAD, expiry_ms, b"", payload)
+        return versions.encode([value[:2]], [value])
+
+    merged = versions.merge(head(10, NOW - 1000, NOW - 100), head(11, created_ms, NOW + DAY))
+    for data in (merged, reduced(merged)):
+        assert twin.look(data, 0, NOW)[:3] == (typed.HASH, NOW + DAY, bottom_ms << 16)
+    # Until the replicas have confirmed the expiry, the old elements are only hidden.
+    assert twin.look(merged, 0, 0).bottom == 0
+
+
+def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning():
+    rng = random.Random(1)
+    for _ in range(3000):
+        values = []
+        for actor in range(10, 10 + rng.randint(2, 4)):
+            created = stamp(rng.randint(-12, 0))
+            payload = typed.head_payload(rng.choice((0, stamp(-13))), created, typed.HASH)
+            written = created + rng.choice((0, actor, (2 << 16) + actor))
+            expiry = rng.choice((-1, NOW + DAY, *((written >> 16) + ms for ms in (0, 1, 3))))
+            values.append(versions.Value(actor, written, 0, typed.HEAD, expiry, b"", payload))
+        data = versions.encode([value[:2] for value in values], values)
+        for now_ms in (NOW, NOW + 4):
+            assert typed.look(data, 0, now_ms) == reference_typed.look(data, 0, now_ms)
+            assert shown(reduced(data), now_ms) == shown(data, now_ms)
+            assert typed.look(reduced(data), 0, now_ms).bottom >= typed.look(data, 0, NOW).bottom
