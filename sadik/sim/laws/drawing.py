@@ -60,11 +60,11 @@ _CAUSES: Final = {
 }
 """The acts that bring about a protocol or one of its steps. The workloads cause the others."""
 _SENSITIVE_WORKLOADS: Final = {
-    "update write": "journals",
     "pause": "orders",
     "isolate": "flushes",
     "break_links": "counters",
     "rolling_restart": "sessions",
+    "update write": "journals",
 }
 """The workload that best shows the harm of an act, or of a fault at a step. Most such trials get it."""
 
@@ -122,11 +122,14 @@ def draw_trial(seed: int) -> TrialPlan:
 
 def _focused(rng: random.Random, plan: TrialPlan) -> TrialPlan:
     """A trial with default settings, one act and its sensitive workload. Other parts would mask its harm."""
-    act = rng.choice([fault for fault in _SENSITIVE_WORKLOADS if fault in ACTS])
-    bucket = BucketPlan("app", (_SENSITIVE_WORKLOADS[act],))
+    fault = rng.choice([*_SENSITIVE_WORKLOADS])
+    bucket = BucketPlan("app", (_SENSITIVE_WORKLOADS[fault],))
     # Broken links matter only with a fallback.
-    nodes = REPLICAS + (act == "break_links")
-    episodes = tuple(episodes_of(rng, [act]))
+    nodes = REPLICAS + (fault == "break_links")
+    if fault in ACTS:
+        episodes = tuple(episodes_of(rng, [fault]))
+    else:
+        episodes = (Episode((Act("kill", 0, rng.getrandbits(30), fault),)),)
     return TrialPlan(plan.seed, nodes, (bucket,), episodes, link_ms=plan.link_ms, skew_ms=plan.skew_ms)
 
 
