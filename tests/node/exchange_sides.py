@@ -371,7 +371,7 @@ class ExchangeCluster:
                 interval_ms=interval_ms,
                 pause_ms=0,
                 copies=side.buckets.copies,
-                facts=lambda: b"",
+                facts=lambda side=side: side.facts,
                 hints=self.hints,
                 secure=partial(asyncio.sleep, 0),
                 pace=Pace(AdmissionController(HandClock(), lambda: 0)),

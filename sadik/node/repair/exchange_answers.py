@@ -16,7 +16,6 @@ from sadik.node.repair.holdings import ExchangeStore
 from sadik.storage.engine import DIGEST_BYTES
 
 _OTHER_LAYOUT = "the two nodes have different layouts at the moment"
-_OTHER_FACTS = "the two nodes know different buckets at the moment"
 
 
 class ExchangeResponder:
@@ -41,7 +40,7 @@ class ExchangeResponder:
         match question:
             case messages.Begin():
                 now = self._begin()
-                reason = _OTHER_FACTS if question.layout == now.layout else _OTHER_LAYOUT
+                reason = messages.OTHER_FACTS if question.layout == now.layout else _OTHER_LAYOUT
                 allowed = question == now
                 return encode(
                     messages.Begun("" if allowed else reason, self._trees.counts if allowed else [])

@@ -56,6 +56,7 @@ BucketCopies = (
     Annotated[int, msgspec.Meta(ge=1, le=COPIES_MAX)] | Annotated[str, msgspec.Meta(max_length=2048)]
 )
 """The type of a bucket's ``Copies`` in messages, with its limits."""
+OTHER_FACTS: Final = "the two nodes know different buckets at the moment"
 
 
 class Begin(Packed, tag=1, frozen=True):

@@ -52,6 +52,7 @@ PAUSE_MS: Final = 500
 """
 CALL_TIMEOUT_MS: Final = 10_000
 ERRORS_KEPT: Final = 8
+_BEGINS_MAX: Final = 3
 _REPEAT_S: Final = 15
 """``compare_with_live`` begins no further round after this time, so that its caller gets an answer."""
 _LOSSES_CHECK_MS: Final = 60_000
@@ -365,9 +366,9 @@ class Exchanges(BackgroundWorker):
         self._peer = node
         self._exchanges += 1
         repaired = self._round.keys_repaired
-        comparison = MerkleComparison(
+        comparison = partial(
+            MerkleComparison,
             self._holdings,
-            begin=self.begin(),
             shared=lambda n: [
                 p for p in shared_partitions(view, node, n, whole=everybody) if partition in (None, p)
             ],
@@ -379,11 +380,22 @@ class Exchanges(BackgroundWorker):
             pages=self.refill(node, self._round, partial(self._on_page, view.layout.mark)),
             descends=self._me > node,
         )
-        await self._guard(node, comparison.run())
+        await self._guard(node, self._compare(comparison))
         if self._round.keys_repaired > repaired:
             log.info(
                 "anti-entropy with node %s: %d keys repaired", node, self._round.keys_repaired - repaired
             )
+
+    async def _compare(self, comparison: Callable[..., MerkleComparison]) -> None:
+        """Run a comparison. If a flush is still spreading, begin again, or it would spoil the whole round."""
+        for retries in reversed(range(_BEGINS_MAX)):
+            try:
+                await comparison(begin=self.begin()).run()
+                return
+            except Unavailable as error:
+                if not retries or str(error) != messages.OTHER_FACTS:
+                    raise
+            await self._pause()
 
     def _check_layout(self, mark: int) -> None:
         if self._view is None or self._view.layout.mark != mark:

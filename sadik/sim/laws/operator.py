@@ -62,8 +62,11 @@ class Operator:
 
     async def wait_recovered(self) -> str:
         """Wait until all nodes serve, no data moves and no hint waits. Returns the obstacle that remains."""
-        copied = 0
+        copied, hand_overs = 0, self._trial.plan.sites
         while obstacle := await self.wait_for(self._obstacle):
+            # Sites may return one after another, and each hand-over waits for a round of anti-entropy.
+            if obstacle == "a failback does not end" and (hand_overs := hand_overs - 1) > 0:
+                continue
             # With one key per page and slow links a copy takes minutes. It is no trap while it advances.
             moves = await self.ask("GET", "/v1/moves")
             if (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import chain, repeat
 from unittest.mock import AsyncMock, Mock, call
 
 import pytest
@@ -160,3 +161,16 @@ def test_two_of_three_sites_compare_each_partition_once(down):
     ]
     assert sorted(shared) == shared_partitions(views[0], "n003", n, whole=False) == list(range(16))
     assert shared_partitions(views[0], "n001", n) == list(range(16))
+
+
+@pytest.mark.parametrize(("refusals", "expected"), [(2, (1, 1, 1)), (100, (0, 0, 0))])
+@in_virtual_time
+async def test_a_round_waits_briefly_for_a_flush_to_spread(refusals, expected):
+    """A failback needs one round without a failure, and some buckets are flushed every few seconds."""
+    cluster, service = started()
+    side = cluster.sides[SECOND]
+    facts = chain([b"flushed"] * refusals, repeat(side.facts))
+    cluster.on_call = lambda node: setattr(side, "facts", next(facts))
+    service.repair(None)
+    await pass_ms(10_000)
+    assert results(service) == expected
