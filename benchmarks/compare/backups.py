@@ -113,9 +113,7 @@ def measure_restore(directory: str, keys: int) -> None:
         run("backup", f"{other}/again")
         is_equal = digest_of(f"{other}/again") == digest_of(backup)
     print(f"{keys:,} keys of three nodes are in five after {took_s:.1f} s: {keys / took_s:,.0f}/s")
-    print(
-        f"that took {worked_s:.1f} s of CPU time; the content is {'equal' if is_equal else 'NOT EQUAL'}"
-    )
+    print(f"that took {worked_s:.1f} s of CPU time; the content is {'equal' if is_equal else 'NOT EQUAL'}")
 
 
 def main() -> None:
