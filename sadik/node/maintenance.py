@@ -60,7 +60,6 @@ class Compaction:
         self._cold_reads = cold_reads_of(engine)
         self._pace = Pace(admission, share_min=_MAINTENANCE_SHARE_MIN, bytes_per_second_max=rate)
         self._debt = self._peak_bytes = 0.0
-        self._has_work = False
         self._measured_ns = self._ended_ns = 0
 
     def job(self, name: str) -> BackgroundJob:
@@ -76,9 +75,9 @@ class Compaction:
         until_ns = began_ns + min(_DEBT_STEP_NS_MAX, (began_ns - self._ended_ns) * share / (1 - share))
         maintain = partial(self._engine.maintain, _MAINTENANCE_STEP_BYTES)
         for _ in range(_DEBT_STEPS_MAX):
-            self._has_work = self._cold_reads.in_step(maintain)
+            has_work = self._cold_reads.in_step(maintain)
             self._ended_ns = self._now_ns()
-            if not self._has_work or self._ended_ns >= until_ns:
+            if not has_work or self._ended_ns >= until_ns:
                 break
         wants_sync = self._engine.wants_sync
         # More CPU time does not help while compaction waits for the disk, so writers must wait for it too.
@@ -87,11 +86,11 @@ class Compaction:
             # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
             # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
             self._sync.sync_soon()
-            if self._debt and not self._has_work:
+            if self._debt and not has_work:
                 # Without its rate limit, the job would poll without any rest.
                 self._pace.pause(_SYNC_POLL_NS)
-            self._has_work = True
-        return self._has_work
+            has_work = True
+        return has_work
 
     def _measure_debt(self, now_ns: int) -> None:
         """Set the debt, which rises from 0 to 1 as the log approaches its planned size."""
