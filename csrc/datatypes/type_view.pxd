@@ -95,29 +95,40 @@ cdef inline bint tells_expiry(const uint8_t* head, const uint8_t* body, int kind
     return kind == 0 or (created > bottom and (created != stamp_of(head) or expires_of(head) >= 0))
 
 
-cdef inline uint64_t earlier_end(const Set* source, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
-    """The latest expiry of a collection that had ended before the creation that all newer heads name."""
-    cdef Py_ssize_t i, j
-    cdef uint64_t end, created, found = 0
+cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expired, int kind, uint64_t bottom) noexcept nogil:
+    """The expiry of a value as a stamp, if it lies before the creation that all newer expiries name; else 0.
+
+    Without a newer expiry, the last creation decides.
+    """
+    cdef Py_ssize_t i
+    cdef uint64_t end = max(min(<uint64_t>expires_of(expired), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(expired))
+    cdef uint64_t found = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
-    cdef const uint8_t* other
-    cdef const uint8_t* other_body
+    cdef const uint8_t* payload
     for i in range(source.value_count):
-        if is_head(head) and 0 <= expires_of(head) <= now_ms and tells_expiry(head, body + metadata_bytes(head), kind, bottom):
-            end = max(min(<uint64_t>expires_of(head), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(head))
-            created, other, other_body = 0, source.heads, source.bodies
-            for j in range(source.value_count):
-                if is_head(other) and stamp_of(other) > stamp_of(head) and tells_expiry(
-                    other, other_body + metadata_bytes(other), kind, bottom
-                ):
-                    created = load64(other_body + metadata_bytes(other) + 8)
-                    if created <= end:
-                        break
-                other_body += body_bytes(other)
-                other += HEAD_BYTES
-            if created > end:
-                found = max(found, end)
+        payload = body + metadata_bytes(head)
+        if is_head(head) and payload[16] == kind and stamp_of(head) > stamp_of(expired):
+            if load64(payload + 8) > end:
+                found = end
+            elif tells_expiry(head, payload, kind, bottom):
+                return 0
+        body += body_bytes(head)
+        head += HEAD_BYTES
+    return found
+
+
+cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
+    """The latest expiry that had passed before the key was created again. `value` is NULL, or may hold one too."""
+    cdef Py_ssize_t i
+    cdef uint64_t found = 0
+    cdef const uint8_t* head = source.heads
+    cdef const uint8_t* body = source.bodies
+    for i in range(source.value_count):
+        if 0 <= expires_of(head) <= now_ms and (
+            head == value or (is_head(head) and tells_expiry(head, body + metadata_bytes(head), kind, bottom))
+        ):
+            found = max(found, end_before_creation(source, head, kind, bottom))
         body += body_bytes(head)
         head += HEAD_BYTES
     return found
@@ -210,6 +221,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     cdef uint64_t reset = floor, newest = 0, called = 0, folded = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body
+    cdef const uint8_t* expiring = NULL
     cdef int128 part
     out.kind = 0
     out.expires = -1
@@ -243,8 +255,10 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
             out.value = NULL
         out.kind = kind_above(source, reset)
         if out.value != NULL:
-            if out.kind == 0 and (not flags_of(out.value) & FLAG_TOMBSTONE or kind_of(out.value) == KIND_EXPIRED):
-                out.expires = expires_of(out.value)
+            if kind_of(out.value) == KIND_EXPIRED or (out.kind == 0 and not flags_of(out.value) & FLAG_TOMBSTONE):
+                expiring = out.value
+                if out.kind == 0:
+                    out.expires = expires_of(out.value)
             if flags_of(out.value) & FLAG_TOMBSTONE:
                 out.value = NULL
         head = source.heads
@@ -257,8 +271,10 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
                 out.expires = expires_of(head)
             offset += body_bytes(head)
             head += HEAD_BYTES
-        if out.kind and source.value_count > 1:
-            reset = max(reset, earlier_end(source, out.kind, reset, now_ms))
+        if source.value_count > 1:
+            reset = max(reset, earlier_end(source, expiring, out.kind, reset, now_ms))
+            if out.value != NULL and stamp_of(out.value) < reset:
+                out.value = NULL
         out.bottom = reset
         if 0 <= out.expires <= now_ms:
             # A fast clock may have stamped the key after its expiry. The head's stamp is above all that it has seen.

@@ -226,3 +226,44 @@ def test_a_counter_that_starts_just_after_the_other_sides_reset_keeps_its_increm
             assert await everywhere(one, b"GET", b"k") == b"101"
 
     run(story())
+
+
+@pytest.mark.parametrize("wait_s", [0.1, 1, 5])
+@pytest.mark.parametrize("first", [["INCRBY k 100", "PEXPIRE k 500"], ["SET k 10 PX 500", "INCRBY k 90"]])
+def test_the_ttl_of_a_new_counter_renews_no_expired_increments(first, wait_s):
+    """The split heals before or after the other side has removed them."""
+
+    async def story():
+        async with cluster(3) as one:
+            await split(one)
+            here, there = one.connect("n1"), one.connect("n2")
+            for command in first:
+                await there.call(*command.encode().split())
+            await one.pass_s(0.5 + wait_s)
+            assert decode(await there.call(b"GET", b"k")) is None
+            await here.call(b"INCR", b"k")
+            await here.call(b"EXPIRE", b"k", b"600")
+            await one.heal()
+            await one.settle()
+            assert await everywhere(one, b"GET", b"k") == b"1"
+
+    run(story())
+
+
+@pytest.mark.parametrize("wait_s", [0.1, 5])
+def test_a_counter_that_began_before_an_unseen_expiry_is_renewed_by_its_own_ttl(wait_s):
+    async def story():
+        async with cluster(3) as one:
+            await split(one)
+            here, there = one.connect("n1"), one.connect("n2")
+            await there.call(b"SET", b"k", b"10", b"PX", b"2000")
+            await there.call(b"INCR", b"k")
+            await one.pass_s(1)
+            await here.call(b"INCRBY", b"k", b"100")
+            await one.pass_s(1 + wait_s)
+            await here.call(b"EXPIRE", b"k", b"600")
+            await one.heal()
+            await one.settle()
+            assert await everywhere(one, b"GET", b"k") in (b"100", b"101")
+
+    run(story())

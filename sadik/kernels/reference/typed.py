@@ -139,16 +139,21 @@ def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: i
     return not kind or (created > bottom and (created != value.stamp or value.expires_at_ms >= 0))
 
 
-def _earlier_end(called: Sequence[Value], now_ms: int) -> int:
-    """The latest expiry of a collection that had ended before the creation that all newer heads name.
+def _earlier_end(expiring: Sequence[Value], heads: Sequence[tuple[Value, int]], now_ms: int) -> int:
+    """The latest expiry that had passed before the key was created again.
 
-    Their writers had not heard of it, so they do not renew it. ``called`` are the heads that tell an expiry.
+    The writers of the newer heads had not heard of it, so they do not renew what it has ended.
+
+    Args:
+        expiring: The values that tell an expiry.
+        heads: The heads of the key's kind, each with the creation that it names.
     """
     ends = [0]
-    for one in called:
+    for one in expiring:
         end = max(min(one.expires_at_ms, 2**48 - 1) << 16, one.stamp)
-        newer = [_HEAD.unpack(other.payload)[1] for other in called if other.stamp > one.stamp]
-        if 0 <= one.expires_at_ms <= now_ms and min(newer, default=0) > end:
+        newer = [(head, created) for head, created in heads if head.stamp > one.stamp]
+        is_renewed = any(created <= end and head in expiring for head, created in newer)
+        if 0 <= one.expires_at_ms <= now_ms and not is_renewed and any(created > end for _, created in newer):
             ends.append(end)
     return max(ends)
 
@@ -218,10 +223,13 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
     newest = max(called, key=age, default=None if kind else value)
     if newest and (newest.flags != TOMBSTONE or newest.kind == EXPIRED):
         expires_at_ms = newest.expires_at_ms
-    if value is not None and value.flags == TOMBSTONE:
+    expiring = list(called)
+    if value is not None and (value.kind == EXPIRED or not (kind or value.flags == TOMBSTONE)):
+        expiring.append(value)
+    creations = [(one, head[1]) for one, head in heads if head[2] == kind]
+    bottom = max(bottom, _earlier_end(expiring, creations, now_ms))
+    if value is not None and (value.flags == TOMBSTONE or value.stamp < bottom):
         value = None
-    if kind:
-        bottom = max(bottom, _earlier_end(called, now_ms))
     if 0 <= expires_at_ms <= now_ms:
         bottom = max(bottom, expires_at_ms << 16, *(one.stamp for one in called))
         expires_at_ms, value = -1, None

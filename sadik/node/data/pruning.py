@@ -185,23 +185,24 @@ def prune_key(
         # Keep the last expiry of each kind. Otherwise an expired collection would appear again.
         bottom = typed.look(stored, floor, 0).bottom
         expiries = [
-            one for one in heads if _sets_expiry(one) and (not one.payload[16] or _creation(one)[0] > bottom)
+            one for one in heads if not one.payload[16] or (_sets_expiry(one) and _creation(one)[0] > bottom)
         ]
         kept.update({one.payload[16]: one for one in sorted(expiries, key=_age)}.values())
-        if bottom < view.bottom:
-            # An earlier expiry may have ended the elements from before the creation.
-            kept.update(one for one in expiries if max(one.expires_at_ms << 16, one.stamp) == view.bottom)
+        # Concurrent expiries decide together whether an earlier one has ended what came before the creation.
+        kept.update(one for one in expiries if one.stamp > bottom)
         ends = max(untyped, key=_age, default=None)
-        if ends and (ends == view.value or ends.stamp >= tombstone_horizon or ends.stamp == view.bottom):
+        is_bottom = ends and view.bottom in (ends.stamp, ends.expires_at_ms << 16)
+        if ends and (ends == view.value or ends.stamp >= tombstone_horizon or is_bottom):
             kept.add(ends)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
         gone = newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=b"", payload=b"")
         kept = {newest if is_deleted else gone}
+        alone = typed.look(_set_of(newest), floor, now_ms)
         if newest.kind == typed.HEAD and (enders := [one for one in untyped if one.stamp == view.bottom]):
             # Keep the value that has ended the collection, or an unpruned replica would revive it.
             kept = {newest, max(enders, key=_age)}
-        elif newest.kind == typed.HEAD and typed.look(_set_of(newest), floor, now_ms).kind:
+        elif newest.kind == typed.HEAD and (alone.kind or alone.bottom < view.bottom):
             # Another head has ended the collection. The newest head alone would bring the collection back.
             kept = {*heads, *sorted(untyped, key=_age)[-1:]}
     totals = live_totals(values, view.bottom)

@@ -465,24 +465,24 @@ class Record:
         # The stamp right above a delete is that of ``pruning.reopen``.
         stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
         actor = self.dot_source.actor
-        payload = typed.head_payload(floor, created or stamp, kind)
         metadata = b"\1" if may_lapse else b""
         if not (self._value_stop or self._has_total):
+            payload = typed.head_payload(floor, created or stamp, kind)
             head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, metadata, payload)
             self._set_stored(head, False)
             return
         view = self._whole_view()
         entries, values = versions.decode(current)
-        kept = [
-            value
-            for value in values
-            if value.kind == typed.TOTAL and int.from_bytes(value.payload[:8], "little") > view.bottom
-        ]
+        kept = [one for one in values if one.kind == typed.TOTAL and amounts.series_start(one) > view.bottom]
+        starts = [amounts.series_start(one) for one in kept]
         seen = dict(entries) | {actor: stamp}
         if view.value is not None:
             start = view.value if view.expires_at_ms == -1 else pruning.base_without_expiry(view.value)
             seen.setdefault(start.actor, start.stamp)
             kept.append(start)
+            starts.append(start.stamp)
+        # A counter was created with the oldest of its parts.
+        payload = typed.head_payload(floor, (created or stamp) if kind else min(starts), kind)
         kept.append(versions.Value(actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
         known = sorted(seen.items())
         self._set_stored(versions.encode(_newest_entries(known, kept), sorted(kept)), False)

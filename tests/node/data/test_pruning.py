@@ -278,16 +278,46 @@ def test_a_collection_that_is_created_after_an_unseen_expiry_renews_no_old_eleme
     assert twin.look(merged, 0, 0).bottom == 0
 
 
-def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning():
+@pytest.mark.parametrize("twin", [typed, reference_typed])
+@pytest.mark.parametrize(
+    ("kind", "expiry_ms"), [(0, NOW + DAY), (0, -1), (typed.HASH, NOW + DAY), (typed.HASH, -1)]
+)
+def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, kind, expiry_ms):
+    """Another replica may still hold what was written between the head and its expiry."""
+
+    def head(actor, created, expiry_ms):
+        value = versions.Value(
+            actor, created, 0, typed.HEAD, expiry_ms, b"", typed.head_payload(0, created, kind)
+        )
+        return versions.encode([value[:2]], [value])
+
+    expired, new = head(10, stamp(-1000), NOW - 100), head(11, stamp(-10), expiry_ms)
+    for old in (expired, reduced(expired)):
+        merged = versions.merge(old, new)
+        for data in (merged, reduced(merged)):
+            assert twin.look(data, 0, NOW).bottom >= stamp(-100)
+            assert twin.look(data, 0, NOW).kind == kind
+
+
+@pytest.mark.parametrize("kind", [0, typed.HASH])
+def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
     rng = random.Random(1)
     for _ in range(3000):
         values = []
         for actor in range(10, 10 + rng.randint(2, 4)):
             created = stamp(rng.randint(-12, 0))
-            payload = typed.head_payload(rng.choice((0, stamp(-13))), created, typed.HASH)
+            payload = typed.head_payload(rng.choice((0, stamp(-13))), created, kind)
             written = created + rng.choice((0, actor, (2 << 16) + actor))
             expiry = rng.choice((-1, NOW + DAY, *((written >> 16) + ms for ms in (0, 1, 3))))
             values.append(versions.Value(actor, written, 0, typed.HEAD, expiry, b"", payload))
+        if rng.random() < 0.5:
+            at, dead = rng.randint(-14, -6), rng.choice(((0, 0), (versions.TOMBSTONE, typed.EXPIRED)))
+            expiry = rng.choice((-1, NOW + at + 2, NOW + 2))
+            values.append(versions.Value(20, stamp(at) + 20, *dead, expiry, b"", b"" if dead[0] else b"5"))
+        for actor in range(30, 30 if kind else 33):
+            since = stamp(rng.randint(-13, 0)) + actor
+            payload = since.to_bytes(8, "little") + (1 << actor).to_bytes(16, "little")
+            values.append(versions.Value(actor, since, 0, typed.TOTAL, -1, b"", payload))
         data = versions.encode([value[:2] for value in values], values)
         for now_ms in (NOW, NOW + 4):
             assert typed.look(data, 0, now_ms) == reference_typed.look(data, 0, now_ms)
