@@ -120,8 +120,8 @@ class ProofParticipant:
         replies = await self._suspend_all()
         damaged, purged = _damaged_since(replies, made_ms), self._record.purged_anywhere
         evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
-        # The horizon of a node alone lies in the future, and ends no tombstone.
-        horizon = self._store.horizon if stamp_ms(self._store.horizon) < self._now_ms() else 0
+        # The horizon of a single node lies in the future, because it forgets replaced values at once.
+        horizon = self._store.horizon
 
         def is_outdated(item: Item) -> bool:
             place, name, stored = item

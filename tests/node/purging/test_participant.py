@@ -92,6 +92,7 @@ def with_old_record():
     member = Member()
     ((item,),) = written_items(member.store, keys=1)
     member.clock.pass_ms(1000)
+    member.store.horizon = 0
     return member, versions.stamp_max(item[2]), lambda: run(member.participant.outdated_since(NOON))(item)
 
 
@@ -103,7 +104,7 @@ def test_a_record_is_outdated_if_its_tombstone_may_have_been_purged(purge, later
     bucket.stamp = stamp = stamp + later
     assert not is_outdated()
     member.proofs.forgotten = Proof(1, stamp) if purge == "proof" else NO_PROOF
-    member.store.horizon = stamp if purge == "horizon" else stamp_at(member.clock.wall_ms())
+    member.store.horizon = stamp if purge == "horizon" else 0
     member.participant.purged = lambda: {BUCKET if purge == "eviction" else b"other": stamp}
     bucket.life = int(purge == "conversion")
     assert is_outdated() == bool(later)

@@ -12,7 +12,7 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.cluster import entries_of
 from sadik.sim.runtime.files import SimFiles
 from tests.backup.stories import disk_of
-from tests.node.cluster import BUCKET, SET, run
+from tests.node.cluster import BUCKET, SET, cluster, run
 from tests.node.purging.stories import HOUR_MS, call, collect, forget, holders, proving, restore
 
 
@@ -181,6 +181,25 @@ def test_a_restore_brings_no_forgotten_delete_back():
                 b":0\r\n",
                 b":1\r\n",
             ]
+
+    run(story())
+
+
+def test_a_restore_undoes_no_delete_that_a_single_node_made_after_a_restart():
+    """The node has a new actor, and forgets the clock entries of the old one at once."""
+
+    async def story():
+        async with cluster(1, engine="log") as one:
+            for text in ("SET k 1", "RPUSH jobs a b"):
+                await call(one, "n1", text)
+            disks, made_ms = [disk_of(one, "n1")], one.lives["n1"].clock.wall_ms()
+            await one.stop("n1")
+            await one.restart("n1")
+            for text in ("DEL k", "LPOP jobs"):
+                await call(one, "n1", text)
+            await restore(one, disks, made_ms)
+            assert await call(one, "n1", "EXISTS k") == b":0\r\n"
+            assert await call(one, "n1", "LLEN jobs") == b":1\r\n"
 
     run(story())
 
