@@ -95,14 +95,35 @@ cdef inline bint tells_expiry(const uint8_t* head, const uint8_t* body, int kind
     return kind == 0 or (created > bottom and (created != stamp_of(head) or expires_of(head) >= 0))
 
 
+cdef inline uint64_t end_of(const uint8_t* head) noexcept nogil:
+    """The stamp up to which the expiry of a value ends a key."""
+    return max(min(<uint64_t>expires_of(head), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(head))
+
+
+cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nogil:
+    """Whether a value is the tombstone of a counter's head, and a newer head renews that counter."""
+    cdef Py_ssize_t i
+    cdef const uint8_t* head = source.heads
+    cdef const uint8_t* body = source.bodies
+    cdef const uint8_t* payload
+    if kind_of(dead) != KIND_EXPIRED or metadata_bytes(dead) != 8 or expires_of(dead) < 0:
+        return False
+    for i in range(source.value_count):
+        payload = body + metadata_bytes(head)
+        if is_head(head) and payload[16] == 0 and stamp_of(head) > stamp_of(dead) and load64(payload + 8) <= end_of(dead):
+            return True
+        body += body_bytes(head)
+        head += HEAD_BYTES
+    return False
+
+
 cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expired, int kind, uint64_t bottom) noexcept nogil:
     """The expiry of a value as a stamp, if it lies before the creation that all newer expiries name; else 0.
 
     Without a newer expiry, the last creation decides.
     """
     cdef Py_ssize_t i
-    cdef uint64_t end = max(min(<uint64_t>expires_of(expired), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(expired))
-    cdef uint64_t found = 0
+    cdef uint64_t end = end_of(expired), found = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
     cdef const uint8_t* payload
@@ -236,6 +257,8 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
             elif is_total(head):
                 if actor_of(head) == FOLD:
                     folded = stamp_of(head)
+            elif not element and is_renewed(source, head):
+                reset = max(reset, load64(source.bodies + offset))
             else:
                 reset = max(reset, stamp_of(head))
                 # Actors ascend, so on equal stamps the later one is the greater. An add that a remove has not seen survives it.

@@ -373,11 +373,22 @@ def test_a_thin_link_catches_up_with_a_value_that_takes_longer_than_the_peer_tim
     across(story, 2)
 
 
-def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_sites():
+@pytest.mark.parametrize(
+    ("writes", "read", "shown"),
+    [
+        (["HSET session user ann"], "HGETALL", ["user", "ann"]),
+        (["INCRBY session 3"], "GET", "3"),
+        (["SET session 10", "INCRBY session 3"], "GET", "13"),
+        (["SET session 10 EX 3", "INCRBY session 3"], "GET", "13"),
+        (["SET session ann"], "GET", "ann"),
+    ],
+)
+def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_sites(writes, read, shown):
     async def story(sites):
         await sites.set_bucket(n=copies(2, 3), **LOCAL)
         client, others = await sites.connect("n1"), sites.at("z1") + sites.at("z2")
-        await client("HSET", "session", "user", "ann")
+        for write in writes:
+            await client(*write.split())
         for second in range(30):
             assert await client("EXPIRE", "session", "3") == 1, second
             await asyncio.sleep(1)
@@ -385,7 +396,7 @@ def test_sessions_that_a_cut_off_site_renews_outlive_their_expiry_at_the_other_s
                 sites.cut(sites.at("z0"), others, is_cut=not second)
             if second == 0:
                 assert await (await sites.connect("n2"))("EXPIRE", "session", "3") == 1
-        assert await (await sites.connect("n2"))("HGETALL", "session") == ["user", "ann"]
+        assert await (await sites.connect("n2"))(read, "session") == shown
 
     across(story, 6, 3)
 

@@ -17,6 +17,9 @@ How a key's set reads:
   only begins a collection says nothing of it, so an EXPIRE that it has not seen counts. Once the expiry has
   passed, it is the bottom itself. If the stamp of its head is greater, that stamp is the bottom, because a
   fast clock may have stamped the key's writes after the expiry.
+* A head renews only a key that it names as created before the earlier expiry. Otherwise that expiry is the
+  bottom. The tombstone of a counter's head has the head's floor as its metadata, and beside a head that
+  renews the counter only this floor counts.
 * Totals above the bottom add up, with the string. A collection wins over both; of two, the later
   creation.
 
@@ -139,6 +142,18 @@ def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: i
     return not kind or (created > bottom and (created != value.stamp or value.expires_at_ms >= 0))
 
 
+def _end_of(value: Value) -> int:
+    """The stamp up to which the expiry of a value ends a key."""
+    return max(min(value.expires_at_ms, 2**48 - 1) << 16, value.stamp)
+
+
+def _is_renewed(dead: Value, heads: Sequence[tuple[Value, tuple[int, int, int]]]) -> bool:
+    """Whether a value is the tombstone of a counter's head, and a newer head renews that counter."""
+    if dead.kind != EXPIRED or len(dead.metadata) != 8 or dead.expires_at_ms < 0:
+        return False
+    return any(not head[2] and one.stamp > dead.stamp and head[1] <= _end_of(dead) for one, head in heads)
+
+
 def _earlier_end(expiring: Sequence[Value], heads: Sequence[tuple[Value, int]], now_ms: int) -> int:
     """The latest expiry that had passed before the key was created again.
 
@@ -150,7 +165,7 @@ def _earlier_end(expiring: Sequence[Value], heads: Sequence[tuple[Value, int]], 
     """
     ends = [0]
     for one in expiring:
-        end = max(min(one.expires_at_ms, 2**48 - 1) << 16, one.stamp)
+        end = _end_of(one)
         newer = [(head, created) for head, created in heads if head.stamp > one.stamp]
         is_renewed = any(created <= end and head in expiring for head, created in newer)
         if 0 <= one.expires_at_ms <= now_ms and not is_renewed and any(created > end for _, created in newer):
@@ -211,9 +226,10 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
     """The view of a key, without its total."""
     heads = [(value, head) for value in values if (head := _head(value))]
     untyped = [value for value in values if value.stamp > floor and not _series(value) and not _head(value)]
-    bottom = max(
-        [floor, *(head[0] for value, head in heads if value.stamp > floor), *(it.stamp for it in untyped)]
-    )
+    floors = [head[0] for value, head in heads if value.stamp > floor]
+    floors += [int.from_bytes(value.metadata, "little") for value in untyped if _is_renewed(value, heads)]
+    untyped = [value for value in untyped if not _is_renewed(value, heads)]
+    bottom = max([floor, *floors, *(value.stamp for value in untyped)])
     expires_at_ms = -1
     value = max(untyped, key=age, default=None)
     if value is not None and value.stamp < bottom:

@@ -120,12 +120,26 @@ def _without_entries_of(entries: versions.Entries, expired: Iterable[versions.Va
 
     An entry would remove its part at the other replicas, too, although these may know a later expiry.
     """
-    actors = {
-        value.actor
-        for value in expired
-        if value.kind == typed.TOTAL or (not value.kind and value == base_without_expiry(value))
-    }
+    actors = {value.actor for value in expired if _is_part(value)}
     return [entry for entry in entries if entry[0] not in actors]
+
+
+def _is_part(value: versions.Value) -> bool:
+    """Return True for a total or a base value of a counter that any replica's renewal would keep."""
+    return value.kind == typed.TOTAL or (not value.kind and value == base_without_expiry(value))
+
+
+def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> versions.Value:
+    """The tombstone that stands for the values of a key that has ended.
+
+    For a counter it keeps the head's floor, so that it can give way to a concurrent renewal (``typed.py``).
+    """
+    floor = b""
+    if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not newest.payload[16]:
+        covered = [one for one in values if not _is_part(one)]
+        if all(one.kind == typed.HEAD and _floor(one) <= _floor(newest) for one in covered):
+            floor = newest.payload[:8]
+    return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=floor, payload=b"")
 
 
 def expired_head(
@@ -135,13 +149,13 @@ def expired_head(
     others = [value for value in values if value.kind != typed.TOTAL]
     if len(others) != 1:
         return None
-    actor, stamp, _, kind, expires_at_ms, _, _ = others[0]
+    _, stamp, _, kind, expires_at_ms, _, _ = others[0]
     if kind != typed.HEAD or stamp <= floor or not 0 <= expires_at_ms <= now_ms:
         return None
     shown, _, bottom, _, _, _, has_total = typed.glance(stored, floor, now_ms, False)
     if shown or has_total or bottom != max(stamp, expires_at_ms << 16):
         return None
-    gone = versions.Value(actor, stamp, versions.TOMBSTONE, typed.EXPIRED, expires_at_ms, b"", b"")
+    gone = _tombstone_of(others[0], others)
     return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [gone])
 
 
@@ -190,21 +204,19 @@ def prune_key(
         kept.update({one.payload[16]: one for one in sorted(expiries, key=_age)}.values())
         # Concurrent expiries decide together whether an earlier one has ended what came before the creation.
         kept.update(one for one in expiries if one.stamp > bottom)
-        ends = max(untyped, key=_age, default=None)
-        is_bottom = ends and view.bottom in (ends.stamp, ends.expires_at_ms << 16)
-        if ends and (ends == view.value or ends.stamp >= tombstone_horizon or is_bottom):
+        # Keep the value at the bottom. Only a renewed counter's tombstone lies above it, and holds a floor.
+        kept.update(one for one in untyped if one.stamp >= bottom)
+        if (ends := max(untyped, key=_age, default=None)) and ends.stamp >= tombstone_horizon:
             kept.add(ends)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
-        gone = newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=b"", payload=b"")
-        kept = {newest if is_deleted else gone}
+        kept = {newest if is_deleted else _tombstone_of(newest, values)}
         alone = typed.look(_set_of(newest), floor, now_ms)
-        if newest.kind == typed.HEAD and (enders := [one for one in untyped if one.stamp == view.bottom]):
-            # Keep the value that has ended the collection, or an unpruned replica would revive it.
-            kept = {newest, max(enders, key=_age)}
-        elif newest.kind == typed.HEAD and (alone.kind or alone.bottom < view.bottom):
-            # Another head has ended the collection. The newest head alone would bring the collection back.
-            kept = {*heads, *sorted(untyped, key=_age)[-1:]}
+        reach = min([view.bottom, *(_creation(one)[0] for one in heads if one.payload[16])])
+        has_ender = any(one.stamp >= reach for one in untyped)
+        if newest.kind == typed.HEAD and (has_ender or alone.kind or alone.bottom < view.bottom):
+            # Keep the value that has ended the key, or an unpruned replica would revive the key.
+            kept = {*heads, *untyped}
     totals = live_totals(values, view.bottom)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
     upto = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP

@@ -299,6 +299,30 @@ def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, k
             assert twin.look(data, 0, NOW).kind == kind
 
 
+@pytest.mark.parametrize("twin", [typed, reference_typed])
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("base", [b"", b"5"])
+def test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal(twin, is_deleted, base):
+    """A delete before the tombstone's head still counts."""
+    first = key_of(b"", 0, stamp(-900))
+    if base:
+        first.put(base)
+    first.add(1)
+    first.expire(NOW + DAY)
+    early, late = key_of(first.stored, 1, stamp(-800)), key_of(first.stored, 2, stamp(-700))
+    if is_deleted:
+        early.delete()
+        early.add(2)
+    early.expire(NOW - 100)
+    late.expire(NOW + DAY)
+    assert versions.is_dead(reduced(early.stored))
+    merged = versions.merge(reduced(early.stored), late.stored)
+    for data in (merged, reduced(merged)):
+        view = twin.look(data, 0, NOW)
+        expected = (None, b"") if is_deleted else (1, base)
+        assert (view.total, view.value.payload if view.value else b"") == expected
+
+
 @pytest.mark.parametrize("kind", [0, typed.HASH])
 def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
     rng = random.Random(1)
@@ -313,7 +337,8 @@ def test_concurrent_expiries_read_alike_in_both_kernels_and_after_pruning(kind):
         if rng.random() < 0.5:
             at, dead = rng.randint(-14, -6), rng.choice(((0, 0), (versions.TOMBSTONE, typed.EXPIRED)))
             expiry = rng.choice((-1, NOW + at + 2, NOW + 2))
-            values.append(versions.Value(20, stamp(at) + 20, *dead, expiry, b"", b"" if dead[0] else b"5"))
+            floor = rng.choice((b"", stamp(at - 3).to_bytes(8, "little"))) if dead[0] else b""
+            values.append(versions.Value(20, stamp(at) + 20, *dead, expiry, floor, b"" if dead[0] else b"5"))
         for actor in range(30, 30 if kind else 33):
             since = stamp(rng.randint(-13, 0)) + actor
             payload = since.to_bytes(8, "little") + (1 << actor).to_bytes(16, "little")
