@@ -24,6 +24,7 @@ class Member:
     def __init__(self, engine=None):
         self.clock, self.events = HandClock(), []
         self.store = store_of(self.clock, engine=engine or FaultyMemory())
+        self.store.horizon = 0
         self.proofs = ProofRecord({}, lambda name, value: self.events.append("save"), is_founder=True)
         self.is_cleaned_up = self.has_cleared = True
         self.peer_lost_ms, self.drain_error = 0, None

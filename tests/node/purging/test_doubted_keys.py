@@ -59,3 +59,20 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
         assert (left, len(rests)) == ({b"repaired", b"new"}, 4)
         assert member.proofs.lost_ms == member.clock.wall_ms()
         assert store.actor != actor
+
+
+def test_a_single_node_keeps_its_doubted_records():
+    """Its horizon lies in the future, but no other replica has the records."""
+    member = Member(DoubtingEngine())
+    member.view.owners, store = lambda *_: ["n1"], member.store
+    store.horizon = stamp_at(2 * member.clock.wall_ms())
+    put(store, b"doubted-1", b"only copy")
+    member.clock.pass_ms(1000)
+    member.proofs.forgotten = Proof(1, stamp_at(member.clock.wall_ms()))
+
+    async def rest(worked_ns):
+        pass
+
+    run(doubted_keys.end_doubt(store, member.proofs, member.participant, SimpleNamespace(rest=rest)))
+    (entry,) = store.engine.scan(b"", LAST_DIGEST, 9)
+    assert versions.decode(entry.value)[1][0].payload == b"only copy"

@@ -92,7 +92,6 @@ def with_old_record():
     member = Member()
     ((item,),) = written_items(member.store, keys=1)
     member.clock.pass_ms(1000)
-    member.store.horizon = 0
     return member, versions.stamp_max(item[2]), lambda: run(member.participant.outdated_since(NOON))(item)
 
 
