@@ -101,7 +101,7 @@ cdef inline uint64_t end_of(const uint8_t* head) noexcept nogil:
 
 
 cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nogil:
-    """Whether a value is the tombstone of a counter's head, and a newer head renews that counter."""
+    """Return True if a newer head renews the counter whose expiry left this tombstone."""
     cdef Py_ssize_t i
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
@@ -140,7 +140,7 @@ cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expir
 
 
 cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
-    """The latest expiry that had passed before the key was created again. `value` is NULL, or may hold one too."""
+    """Return the latest expiry that passed before the key was created again, among the heads and `value` (or NULL)."""
     cdef Py_ssize_t i
     cdef uint64_t found = 0
     cdef const uint8_t* head = source.heads

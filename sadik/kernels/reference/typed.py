@@ -148,7 +148,7 @@ def _end_of(value: Value) -> int:
 
 
 def _is_renewed(dead: Value, heads: Sequence[tuple[Value, tuple[int, int, int]]]) -> bool:
-    """Whether a value is the tombstone of a counter's head, and a newer head renews that counter."""
+    """Return True if a newer head renews the counter whose expiry left this tombstone."""
     if dead.kind != EXPIRED or len(dead.metadata) != 8 or dead.expires_at_ms < 0:
         return False
     return any(not head[2] and one.stamp > dead.stamp and head[1] <= _end_of(dead) for one, head in heads)
