@@ -63,19 +63,20 @@ class Operator:
     async def wait_recovered(self) -> str:
         """Wait until all nodes serve, no data moves and no hint waits. Returns the obstacle that remains."""
         copied, hand_overs = 0, self._trial.plan.sites
+        # With one key per page and slow links, even the copy of a single partition can take minutes.
+        stalls = _ATTEMPTS if self._trial.plan.pages else 0
         while obstacle := await self.wait_for(self._obstacle):
             # Sites may return one after another, and each hand-over waits for a round of anti-entropy.
             if obstacle == "a failback does not end" and (hand_overs := hand_overs - 1) > 0:
                 continue
-            # With one key per page and slow links a copy takes minutes. It is no trap while it advances.
             moves = await self.ask("GET", "/v1/moves")
-            if (
-                not moves.ok
-                or moves.document["step"] != "copying"
-                or moves.document["partitions_done"] <= copied
-            ):
+            if not moves.ok or moves.document["step"] != "copying":
                 break
-            copied = moves.document["partitions_done"]
+            # A copy is no trap while it advances.
+            if moves.document["partitions_done"] > copied:
+                copied = moves.document["partitions_done"]
+            elif (stalls := stalls - 1) < 0:
+                break
         return obstacle
 
     async def _obstacle(self) -> str:
