@@ -17,6 +17,7 @@ import pytest
 from tests.api import test_accounts_as_a_model
 from tests.api.resp import test_following_moved
 from tests.backup import test_counts, test_every_kind, test_round_trips
+from tests.features.caches import test_exclusion
 from tests.features.consistent import (
     test_catching_up,
     test_copying,
@@ -28,13 +29,16 @@ from tests.kernels import test_quorum_sites
 from tests.members import test_levels
 from tests.mutants.mutant import Mutant
 from tests.node import (
+    test_backpressure,
     test_cold_reads,
     test_contexts_and_times,
     test_histories_behind,
+    test_layout_steps,
     test_refused_commits,
     test_refused_members,
     test_time_passes,
 )
+from tests.node.data import test_pruning
 from tests.node.purging import test_proofs
 from tests.node.rebalancing import test_moves_of_buckets
 from tests.sim import test_one_cluster, test_one_cluster_moves
@@ -61,6 +65,10 @@ _STORIES = {
 _CLAIMS = _STORIES | {
     name: value
     for module in (
+        test_backpressure,
+        test_exclusion,
+        test_layout_steps,
+        test_pruning,
         test_counts,
         test_every_kind,
         test_levels,

@@ -14,6 +14,7 @@ from sadik.node.coordinator.flight import ReplicaRequest
 from sadik.node.coordinator.unanswered import UnansweredRequests
 from sadik.node.repair import delivery
 from sadik.node.repair.pushes import push
+from sadik.node.takeover.service import Takeover
 from tests.mutants.mutant import mutant, replaced
 
 
@@ -73,6 +74,14 @@ def _no_hint_where(is_forgotten: Callable[[ReplicaRequest], bool]) -> Iterator[N
             lose(self, request, reason, sent=sent)
 
     with replaced(UnansweredRequests, "_lose", forget):
+        yield
+
+
+@mutant("Q1", claims=("test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache",))
+def the_refill_of_a_cache_gives_a_site_away() -> Iterator[None]:
+    """A node that has dropped a cache counts as empty. Another site serves its ``w=local`` buckets, and lacks
+    their latest writes."""
+    with replaced(Takeover, "before_drop", lambda self, caches: None):
         yield
 
 

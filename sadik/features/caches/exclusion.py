@@ -103,6 +103,7 @@ class Exclusions:
         core = self._core
         if not (names := [name for name in names if not core.buckets.get(name).is_exact]):
             return
+        core.takeover.before_drop(names)
         core.exchange.is_empty = True
         for name in names:
             core.exchange.note_gap(name)

@@ -53,6 +53,7 @@ class ToldView(Packed, frozen=True):
         is_busy: ``LoadMonitor.is_busy``.
         marks: The sender's own (``stand_ins.py``). None if it cannot take part in a hand-over.
         yielded: The buckets whose keys the sender leaves to another site, because it is stale.
+        refills_caches: Like ``is_refilling``, but only for caches without ``w=local``.
     """
 
     terms: Terms
@@ -71,3 +72,8 @@ class ToldView(Packed, frozen=True):
     is_busy: bool = False
     marks: Marks | None = None
     yielded: tuple[bytes, ...] = ()
+    refills_caches: bool = False
+
+    @property
+    def lacks_data(self) -> bool:
+        return self.is_refilling or self.refills_caches

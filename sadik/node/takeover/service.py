@@ -132,7 +132,7 @@ class Takeover:
         self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
-        self._is_refilling, self._work = False, 0
+        self._is_refilling, self._stays_fit, self._work = False, False, 0
         links.take_view = self._on_told
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
@@ -235,6 +235,13 @@ class Takeover:
     def on_refill(self, *, is_under_way: bool) -> None:
         """This node has lost its data, or has all of it again."""
         self._is_refilling = is_under_way
+        self._stays_fit &= is_under_way
+        self._update()
+
+    def before_drop(self, caches: Collection[bytes]) -> None:
+        """Keep serving this site while only caches are refilled, because other sites may lack its writes."""
+        is_local = any(self._modes.get(name, Mode()).is_local for name in caches)
+        self._stays_fit = (self._stays_fit or not self._is_refilling) and not is_local
         self._update()
 
     def on_tick(self, now_ns: int) -> None:
@@ -427,7 +434,7 @@ class Takeover:
             is_sure=now_ns - self._woke_ns > self._timeout_ns,
             own_reason=self._own_reason,
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
-            is_refilling=self._is_refilling,
+            is_refilling=self._is_refilling and not self._stays_fit,
             degraded=self._degraded(),
         )
 
@@ -517,7 +524,7 @@ class Takeover:
             tuple(sorted(hinted)),
             self._is_degraded,
             reason[:MESSAGE_CHARACTERS_MAX],
-            self._is_refilling,
+            now.is_refilling,
             fence=self._backdating.fence,
             changes=self._backdating.changes,
             distances=distances_to_report(
@@ -529,6 +536,7 @@ class Takeover:
             is_busy=self._load.is_busy,
             marks=self.stand_ins.marks if self.stand_ins.is_enabled else None,
             yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
+            refills_caches=self._is_refilling and self._stays_fit,
         )
         if told != self._told:
             self._told = told
@@ -553,7 +561,7 @@ class Takeover:
         self, scope: Scope, now: Situation, degraded: frozenset[NodeId], site: Routes | None
     ) -> Routes:
         agreement, told = scope.agreement, self._agreement.told
-        refilling = [node for node in now.reached if node in told and told[node].is_refilling]
+        refilling = [node for node in now.reached if node in told and told[node].lacks_data]
         refilling += [self._me] * self._is_refilling
         unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
         # The shift keeps equal tags of the two scopes from cancelling out.

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import UNSET
 
 from sadik.comms.messages import encode
 from sadik.errors import Unavailable
@@ -12,7 +14,7 @@ from sadik.features.caches.messages import EvictRequest, Exclusion, Notice, Past
 from sadik.kernels import digest
 from sadik.node.buckets.registry import BucketProperties
 from tests.features.caches.harness import cache_on
-from tests.node.cluster import BUCKET, run
+from tests.node.cluster import BUCKET, cluster, run
 
 
 def test_only_a_complete_node_that_misses_just_the_excluded_one_consents():
@@ -119,5 +121,32 @@ def test_an_excluded_node_durably_drops_its_copy_despite_an_obstacle(obstacle):
             assert node.engine.count(node.buckets.get(BUCKET).space) == 0
             assert node.evictor.exclusions.latest.stamp == 7
             assert all(log.durable_ticket >= ticket for log, ticket in tickets.items())
+
+    run(story())
+
+
+@pytest.mark.parametrize("home", [None, "b"])
+def test_a_site_keeps_its_other_buckets_while_its_only_node_refills_a_cache(home):
+    """No other site has the node's latest writes yet."""
+
+    async def story():
+        async with cluster(3, zones=("a", "b", "c")) as one:
+            node = one.node("n2")
+            local = BucketProperties(r="local", w="local", home=home or UNSET)
+            await node.bucket_changes.set_properties(b"local", local)
+            await node.bucket_changes.set_properties(BUCKET, BucketProperties(evict=True))
+            await one.pass_s(5)
+            for name in ("n1", "n3"):
+                one.deafen(name)
+            assert (await one.set("n2", b"k", b"v", bucket=b"local")).ok
+            node.exchange._run_round = AsyncMock()
+            node.evictor.exclusions.drop_copies([BUCKET])
+            await one.pass_s(0.2)
+            assert [life.node.batches.routes.refilling for life in one.lives.values()] == [{"n2"}] * 3
+            for name in one.names if home else ["n2"]:
+                assert (await one.get(name, b"k", bucket=b"local")).value == b"v"
+            node.evictor.exclusions.drop_copies([b"local"])
+            await one.pass_s(0.2)
+            assert [life.node.batches.routes.site.choice.unfit for life in one.lives.values()] == [{"n2"}] * 3
 
     run(story())
