@@ -16,6 +16,7 @@ from sadik.members import view
 from sadik.members.layout import SWITCHED, Layout
 from sadik.node import node as assembly
 from sadik.node.data.store import Store
+from sadik.node.keyspace import property_changes
 from sadik.node.rebalancing import moves
 from sadik.node.rebalancing.cleanup import PartitionCleanup
 from sadik.node.rebalancing.copying import PartitionFetcher
@@ -215,6 +216,21 @@ def hints_go_to_a_node_that_has_left() -> Iterator[None]:
             self._primaries_of = primaries_of
 
     with replaced(HintReplay, "_send", stubborn):
+        yield
+
+
+@mutant("D2", claims=("test_n_does_not_change_while_the_bucket_moves",))
+def n_changes_while_its_bucket_moves() -> Iterator[None]:
+    """A change of N needs no rebalancing if the old layout has no room for another replica. It is accepted
+    although the layout is changing."""
+    with replaced(property_changes, "changing_partitions", lambda layout, change: ()):
+        yield
+
+
+@mutant("D2", claims=("test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it",))
+def a_move_misses_a_bucket_with_a_new_n() -> Iterator[None]:
+    """A new replica fetches buckets by their N. One whose N changes meanwhile is in none of the copies."""
+    with replaced(moves.MoveService, "_fetch_again", lambda self: None):
         yield
 
 

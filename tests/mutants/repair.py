@@ -154,4 +154,18 @@ def a_hint_is_removed_with_a_newer_write() -> Iterator[None]:
         yield
 
 
+@mutant("C1", claims=("test_a_repair_covers_a_bucket_whose_n_changes_meanwhile",))
+def a_round_misses_a_bucket_with_a_new_n() -> Iterator[None]:
+    """A bucket's keys move to the Merkle trees of another N during a round, which counts as complete."""
+    compare = MerkleComparison._compare
+
+    async def unaware(self: MerkleComparison, n: Any) -> None:
+        rebuilds = self._trees.rebuilds
+        await compare(self, n)
+        self._trees.rebuilds = rebuilds
+
+    with replaced(MerkleComparison, "_compare", unaware):
+        yield
+
+
 MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from sadik.env.worker import Done, Work
@@ -263,5 +265,102 @@ def test_copies_do_not_become_fewer_unnoticed_while_nodes_leave() -> None:
             await change_layout(one, *leave)
             with pytest.raises(InvalidRequest, match="moving"):
                 await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=3))
+
+    run(story())
+
+
+@pytest.mark.parametrize(
+    ("count", "spares", "change"),
+    [
+        (2, 1, [{"action": "replace", "node": "n1", "with": "n2"}]),
+        (5, 2, [{"action": "join", "node": "n4"}, {"action": "join", "node": "n5"}]),
+    ],
+    ids=["replace", "join"],
+)
+def test_n_does_not_change_while_the_bucket_moves(count, spares, change) -> None:
+    """The old layout has too few nodes for another replica, so the change alone would move nothing."""
+
+    async def story() -> None:
+        async with cluster(count, engine="log", partitions=16, spares=spares) as one:
+            assert (await one.set("n1", b"k", b"v")).ok
+            await change_layout(one, *change)
+            with pytest.raises(InvalidRequest, match="moving"):
+                await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+
+    run(story())
+
+
+def test_n_changes_during_a_rebalancing_that_leaves_the_bucket_in_place() -> None:
+    async def story() -> None:
+        async with cluster(3, engine="log", partitions=16) as one:
+            for bucket in (BUCKET, b"other"):
+                assert (await one.set("n1", b"k", b"v", bucket=bucket)).ok
+            await one.node("n1").bucket_changes.set_properties(b"other", BucketProperties(n=2))
+            assert not one.is_settled()
+            await one.node("n1").bucket_changes.set_properties(BUCKET, BucketProperties(n=5))
+            await one.wait_until(one.is_settled, within_s=60)
+            assert copies(one) == {5}
+
+    run(story())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("before", "after"), [(3, 4), (4, 3)])
+def test_a_move_copies_a_bucket_whose_n_was_changed_without_knowledge_of_it(before, after, restarts) -> None:
+    """The bucket joins those with N=3 after their copy, or leaves them before it."""
+    keys = [b"%d" % number for number in range(300)]
+
+    async def story() -> None:
+        async with cluster(2, engine="log", partitions=16, spares=1) as one:
+            old = one.node("n1")
+            await old.bucket_changes.set_properties(BUCKET, BucketProperties(n=before))
+            assert all(
+                reply.ok for reply in await one.answer(one.submit("n1", [(SET, it, it) for it in keys]))
+            )
+            fetcher, held = one.node("n2").moves._fetcher, asyncio.Event()
+            bring = fetcher.bring
+
+            async def change_first(version, n, *arguments):
+                if n == before and not held.is_set():
+                    held.set()
+                    old.buckets.set_properties(BUCKET, BucketProperties(n=after))
+                    await one.wait_until(lambda: copies(one) == {after})
+                    await one.pass_s(60 if restarts else 2)
+                return await bring(version, n, *arguments)
+
+            fetcher.bring = change_first
+            await change_layout(one, {"action": "replace", "node": "n1", "with": "n2"})
+            await held.wait()
+            if restarts:
+                await one.wait_until(lambda: copies(one) == {after})
+                await one.stop("n2")
+                await one.restart("n2")
+            await one.wait_until(lambda: one.node("n2").members.view.layout.step != COPYING, within_s=60)
+            assert [key for key in keys if not one.values("n2", key)] == []
+
+    run(story())
+
+
+def test_a_repair_covers_a_bucket_whose_n_changes_meanwhile() -> None:
+    """Two nodes can hold no further replica, so the layout stays, but the keys get other Merkle trees."""
+
+    async def story() -> None:
+        async with cluster(2, partitions=16) as one:
+            hear = one.deafen("n1")
+            assert (await one.set("n2", b"k", b"v", w=1)).ok
+            await one.pass_s(1)
+            hear()
+            node = one.node("n1")
+            pause = node.exchange._pause
+
+            async def change_first():
+                node.exchange._pause = pause
+                await node.bucket_changes.set_properties(BUCKET, BucketProperties(n=4))
+                await one.pass_s(3)
+
+            node.exchange._pause = change_first
+            assert await node.exchange.compare_with_live(30_000)
+            assert copies(one) == {4}
+            assert one.values("n1", b"k") == [b"v"]
 
     run(story())

@@ -87,6 +87,7 @@ class Trees:
         forests: The trees of all partitions, by N. A missing forest is made when it is asked for.
         scan: The scan that is building the trees, or None.
         is_complete: A scan has counted all records.
+        rebuilds: The number of calls of ``rebuild``.
         unreadable: The digests of unreadable records that wait for repair, the oldest first. True marks a
             record that is lost for good.
         on_unreadable: Called with each such digest when it is met.
@@ -102,7 +103,7 @@ class Trees:
         self.forests: dict[Copies, merkle.Forest] = {}
         self.scan: FullScan | None = None
         self.is_complete = False
-        self._rebuilds = 0
+        self.rebuilds = 0
         self._corrected = 0
         self._unreadable = 0
         self.unreadable: dict[bytes, bool] = {}
@@ -136,7 +137,7 @@ class Trees:
         """Build all trees anew: the data has changed in other ways than by ``update``."""
         self.forests.clear()
         self.scan, self.is_complete = None, False
-        self._rebuilds += 1
+        self.rebuilds += 1
 
     def begin_scan(self, scan: FullScan) -> None:
         """Empty the trees for a scan that has just started."""
@@ -276,7 +277,7 @@ class Trees:
 
     def statistics(self) -> TreeStatistics:
         built = self.partitions * self.are_built
-        return TreeStatistics(self.partitions, built, self._rebuilds, self._corrected, self._unreadable)
+        return TreeStatistics(self.partitions, built, self.rebuilds, self._corrected, self._unreadable)
 
     def forest(self, n: Copies) -> merkle.Forest:
         """The trees of all buckets with one N."""

@@ -9,6 +9,7 @@ from sadik.errors import InvalidRequest, Unavailable
 from sadik.members import levels
 from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
+from sadik.members.move_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
@@ -91,8 +92,12 @@ class PropertyChanges:
         changing = {one.bucket: one.after for one in layout.resized}
         if changing.get(name, n) != n:
             raise InvalidRequest(f"n of this bucket is becoming {changing[name]}: wait until that is done")
+        if name in changing or n == bucket.properties.n:
+            return False
         before, after = (order_by(layout, one) for one in (bucket.properties.n, n))
-        is_same = name in changing or (before[0] is after[0] and before[1] == after[1])
+        # A rebalancing copies buckets by their N, so N must not change while it moves this one.
+        is_moving = bool(changing_partitions(layout, CopiesChange(n, bucket.properties.n)))
+        is_same = before[0] is after[0] and before[1] == after[1] and not is_moving
         # A bucket that is unknown here may have been made at another node just now.
         if is_same or not (bucket.stored or await self._has_keys(name)):
             return False

@@ -7,11 +7,13 @@ a power cut only with that data. The progress for another version of the layout 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from sadik.env.clock import Clock
+from sadik.errors import StorageError
 from sadik.ids import NodeId
 from sadik.members.copies import Copies
 from sadik.members.persistence import reading
@@ -82,6 +84,15 @@ class Arrivals:
         if version != self._version:
             self._version, self._shares = version, {}
         return self._shares.setdefault(n, ArrivedShare())
+
+    def forget_comparisons(self) -> None:
+        """Drop the results of all comparisons, and keep those of the pages."""
+        if any(share.compared for share in self._shares.values()):
+            for share in self._shares.values():
+                share.compared.clear()
+            # A failure must not interrupt the change of a bucket. The next attempt to fetch reports it.
+            with suppress(StorageError):
+                self.write()
 
     def write_if_due(self) -> None:
         """Store the progress, unless that was done recently. Raises as ``write``."""

@@ -104,6 +104,7 @@ class PartitionFetcher:
         self._resumed_ns = 0
         self._sites: Mapping[NodeId, int] = {}
         self.progress = CopyProgress()
+        store.buckets.on_resize.subscribe(self._arrivals.forget_comparisons)
 
     async def bring(
         self,

@@ -120,6 +120,8 @@ class MoveService(BackgroundWorker):
         self._measured = (clock.monotonic_ns(), 0)
         self._bytes_per_second = 0.0
         self._wake = asyncio.Event()
+        self._fetching: asyncio.Task[None] | None = None
+        buckets.on_resize.subscribe(self._fetch_again)
 
     def on_view(self, view: View) -> None:
         """Note a new view, and wake the loop."""
@@ -280,9 +282,15 @@ class MoveService(BackgroundWorker):
 
     # Fetching.
 
+    def _fetch_again(self) -> None:
+        """Fetch again. Buckets are fetched by their N, so one whose N has changed may be missing."""
+        self._fetched_mark = -1
+        if self._fetching is not None:
+            self._fetching.cancel()
+
     async def _fetch(self, layout: Layout) -> None:
         """Fetch this node's new partitions, unless the layout changes meanwhile."""
-        work = asyncio.get_running_loop().create_task(self._fetch_all(layout), name="copying")
+        work = self._fetching = asyncio.create_task(self._fetch_all(layout), name="copying")
         try:
             while not work.done() and self._members.state.layout.mark == layout.mark:
                 self._members.report(layout.mark, is_whole=False)

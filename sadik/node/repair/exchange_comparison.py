@@ -147,6 +147,7 @@ class MerkleComparison:
             ProtocolError: An answer is malformed.
             StorageError: The engine refused.
         """
+        rebuilds, total_before = self._trees.rebuilds, self._progress.partitions_total
         begun = await messages.ask(self._call, self._begin, messages.Begun)
         try:
             for n in begun.counts:
@@ -156,6 +157,9 @@ class MerkleComparison:
         # Use the lists of both nodes, because a node that has lost its data has no trees.
         for n in sorted({*self._trees.counts, *begun.counts}, key=in_order) if only is None else [only]:
             await self._compare(n)
+        if self._trees.rebuilds != rebuilds:
+            # A bucket that got another N meanwhile may have been in none of the compared trees.
+            self._progress.unbuilt += self._progress.partitions_total - total_before
 
     async def _compare(self, n: Copies) -> None:
         await wait_for_flushes(self._trees)
