@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -14,6 +15,7 @@ import redis
 from tests.system.cluster_harness import wait_until
 from tests.system.recipes.deployment import MARKS, PATIENCE_S, Deployment, deployed
 from tests.system.recipes.manual import Section
+from tests.system.torture import stepped_node
 
 pytestmark = [*MARKS, pytest.mark.torture]
 
@@ -32,6 +34,22 @@ AFTER_TWO_WEEKS = (
     "identity.away_ms = lambda *_: 14 * 86_400_000; sys.exit(node.main(sys.argv[4:]))",
 )
 """Runs a node that finds that its last run ended two weeks ago."""
+WITH_FAILING_FSYNC = (
+    *(sys.executable, "-c"),
+    """
+import errno, os, sys
+from sadik.cli import node
+
+def fdatasync(descriptor, sync=os.fdatasync, fault=sys.argv[1]):
+    if os.path.exists(fault):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+    sync(descriptor)
+
+os.fdatasync = fdatasync
+sys.exit(node.main(sys.argv[5:]))
+""",
+)
+"""Runs a node whose syncs fail while the file in the next argument exists."""
 
 
 def start_once_with(cluster: Deployment, name: str, option: str) -> None:
@@ -211,4 +229,45 @@ def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, 
         wait_until(cluster[2].ready, 4 * PATIENCE_S, "n3 has room")
         cluster.run(f"{REFUSALS['sadik hints --wait']} --all")
         assert lengths(cluster, cluster[2], keys) == [100_000] * len(keys)
+        cluster.check()
+
+
+def test_a_node_whose_clock_was_ahead_needs_only_a_restart(tmp_path):
+    with deployed(tmp_path) as cluster:
+        node = cluster[2]
+        stepped_node.prepare(node)
+        cluster.restart("n3")
+        clock = stepped_node.clock_file(node.directory)
+        stepped_node.set_offset(clock, 3_600_000)
+        with cluster.application.connect(node, "ballast") as client, suppress(redis.ResponseError):
+            client.set("key", "written an hour ahead")
+        cluster.diagnosis("Clock skew: n3")
+        wait_until(lambda: not node.ready(), PATIENCE_S, "n3 is degraded")
+        cluster.application.write(cluster[0])
+
+        stepped_node.set_offset(clock, 0)
+        assert node.stop() == 0
+        cluster.launch("n3")
+        cluster.check()
+        for one in cluster.running():
+            with cluster.application.connect(one, "ballast") as client:
+                assert client.set("key", one.name)
+                assert client.get("key") == one.name
+
+
+def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(tmp_path):
+    with deployed(tmp_path) as cluster:
+        node, fault = cluster[2], tmp_path / "fault"
+        node.wrapper = (*WITH_FAILING_FSYNC, str(fault))
+        cluster.restart("n3")
+        fault.touch()
+        cluster.application.write(cluster[0])
+        assert "restart the node" in cluster.diagnosis("n3 is rejecting writes after a disk failure")
+        fault.unlink()
+        cluster.application.write(cluster[0])
+        wait_until(lambda: not node.ready(), PATIENCE_S, "n3 is degraded")
+        assert ERRORS["writes are refused until the engine is opened again"] in node.log.read_text()
+
+        node.stop()
+        cluster.launch("n3")
         cluster.check()
