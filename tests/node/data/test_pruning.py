@@ -34,8 +34,14 @@ def shown(data: bytes, now_ms: int = NOW) -> tuple:
 
 
 def is_possible(data: bytes) -> bool:
-    """A fold begins at its own stamp, and a collection is created above its head's floor."""
-    for one in versions.decode(data)[1]:
+    """A fold begins at its own stamp, and a collection is created above its head's floor.
+
+    A series has an actor of its own, so no head shares it.
+    """
+    values = versions.decode(data)[1]
+    for one in values:
+        if one.kind == typed.HEAD and any((it.actor, it.kind) == (one.actor, typed.TOTAL) for it in values):
+            return False
         first, second = (int.from_bytes(one.payload[at : at + 8], "little") for at in (0, 8))
         if (one.actor, one.kind) == (typed.FOLD, typed.TOTAL) and first != one.stamp:
             return False
