@@ -7,6 +7,7 @@ from typing import Any
 
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
+from sadik.node import maintenance
 from sadik.storage import log_engine, recovery, snapshot
 from sadik.storage.engine import ERROR, STORED, ReadBatch
 from sadik.storage.log_engine import LogEngine
@@ -153,6 +154,20 @@ def names_are_not_synced() -> Iterator[None]:
         return begin(self)
 
     with overridden(log_engine, "Log", begin_round=files_only):
+        yield
+
+
+@mutant("L1", claims=("test_writers_wait_for_a_slow_disk_only_while_compaction_is_behind",))
+def writers_outrun_compaction() -> Iterator[None]:
+    """Compaction waits for each sync of a slow disk, and writers do not. The log grows without a limit."""
+    with replaced(SyncService, "set_backpressure", lambda self, is_on: None):
+        yield
+
+
+@mutant("L1", claims=("test_writers_do_not_wait_for_the_compaction_of_a_mass_delete",))
+def a_mass_delete_counts_as_debt() -> Iterator[None]:
+    """The limits of the log follow the live data at once, so a mass delete slows all writers down."""
+    with replaced(maintenance, "_PEAK_HALF_LIFE_NS", 1):
         yield
 
 

@@ -11,6 +11,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import typed, versions
 from sadik.node.coordinator import merged_reads, read_repair, routing
+from sadik.node.data import pruning
 from sadik.node.data.items import Item, key_bytes
 from sadik.node.data.observer import WriteObserver
 from sadik.node.data.store import Store
@@ -131,6 +132,15 @@ def an_increment_is_answered_with_those_behind_it() -> Iterator[None]:
         replaced(read_repair, "_is_in_step", lambda *arguments: False),
         replaced(merged_reads, "_without_later_increments", lambda batch, i, merged: merged),
     ):
+        yield
+
+
+@mutant("E1", claims=("test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal",))
+def the_tombstone_of_a_counter_has_no_floor() -> Iterator[None]:
+    """A counter expires on one side of a network partition. Its tombstone ends it on the side that has kept
+    renewing it."""
+    make = pruning._tombstone_of
+    with replaced(pruning, "_tombstone_of", lambda *values: make(*values)._replace(metadata=b"")):
         yield
 
 
