@@ -8,11 +8,11 @@ import subprocess
 import sys
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
 
 import pytest
 import redis
 
+from tests.examples import ROOT
 from tests.system.cluster_harness import wait_until
 from tests.system.recipes.deployment import MARKS, PATIENCE_S, Deployment, deployed
 from tests.system.recipes.manual import Section
@@ -236,7 +236,7 @@ def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, 
 def test_a_node_whose_clock_was_ahead_needs_only_a_restart(tmp_path):
     with deployed(tmp_path) as cluster:
         node = cluster[2]
-        node.wrapper = ("env", f"PYTHONPATH={Path(__file__).resolve().parents[3]}")
+        node.wrapper = ("env", f"PYTHONPATH={ROOT}")
         stepped_node.prepare(node)
         cluster.restart("n3")
         clock = stepped_node.clock_file(node.directory)
