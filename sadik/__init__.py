@@ -9,7 +9,7 @@ import sys as _sys
 from collections import abc as _abc
 from importlib import machinery as _machinery
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 
 class _CompiledFinder:

@@ -24,7 +24,7 @@ ABSENCES: Final = 10
 """Tombstones are purged, and buckets changed, without the members that are down."""
 CONTEXT_OPERATIONS: Final = 11
 """Forwarded batches may have operations with a context, and quorums of their own."""
-LEVEL: Final = 11
+LEVEL: Final = 12
 """The level of this version."""
 
 _PREFIX: Final = "level:"

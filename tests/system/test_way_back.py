@@ -16,6 +16,7 @@ from tests.system.versions import ROOT, UPGRADED_IN_TURN, UPGRADED_TOGETHER, unp
 
 ROW = re.compile(r"^\| (0\.[^|]*) \| ([^|]*) \|$", re.MULTILINE)
 RELEASES = {
+    "a76a11b9": "0.6.0",
     "af67a006": "0.5.0",
     "eb7fda81": "0.4.0",
     "9273f46f": "0.3.0 (second release)",

@@ -17,6 +17,8 @@ from tests import quick_compiler
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 
 ROOT = Path(__file__).parents[2]
+WITH_FAILBACK = "a76a11b9"
+"""The first release in which a site catches up before it gets its keys back."""
 WITH_HOMES = "af67a006"
 """The first release with home sites and embedded nodes."""
 WITH_GENERATIONS = "eb7fda81"
@@ -25,7 +27,7 @@ WITH_GROUPS = "9273f46f"
 """The first release with consumer groups, caches, conversions and placements."""
 WITH_EXACT_BUCKETS = "f6163924"
 """The release before it."""
-UPGRADED_IN_TURN = (WITH_HOMES, WITH_GENERATIONS)
+UPGRADED_IN_TURN = (WITH_FAILBACK, WITH_HOMES, WITH_GENERATIONS)
 """The releases whose nodes are upgraded one after another, the latest first."""
 UPGRADED_TOGETHER = (WITH_GROUPS, WITH_EXACT_BUCKETS)
 """The releases before them, whose nodes must all stop for an upgrade."""
