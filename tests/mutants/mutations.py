@@ -1,10 +1,10 @@
 """``python -m tests.mutants.mutations FILE...`` reports the mutations that no test notices.
 
 Mutations are drawn at random from the named files, and planted in memory: no file changes. Each is looked for
-in turn by the tests whose names lead to its file, the other tests of the same folder, and seeds of all
-profiles of the simulator. A mutation that lives is a missing test, dead code, or a change without an effect.
+in turn by the tests whose names lead to its file, those of its protocols or else of its folder, and seeds of
+the simulator. A mutation that lives is a missing test, dead code, or a change without an effect.
 
-``--protocol`` takes the files and their tests from ``protocols.py`` instead.
+``--protocol`` adds the files that ``protocols.py`` lists, and ``--since`` the lines changed since a commit.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from __future__ import annotations
 import ast
 import os
 import random
+import re
+import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +32,8 @@ STAGES = ("its tests", "tests beside", "integration tests")
 QUICK_S, SLOW_S = 1.2, 4.0
 """The CPU time for a test in the first and second pass. Bisection repeats a test, so slow ones come last."""
 _ROUND = 10
+_UNAFFECTED = ("tests/system/", "tests/mutants/", "tests/test_")
+"""These tests read source files or start processes, so a mutation in memory does not reach them."""
 
 
 def nearest(path: Path) -> tuple[list[str], list[str]]:
@@ -42,37 +46,75 @@ def nearest(path: Path) -> tuple[list[str], list[str]]:
 
 
 class Target(NamedTuple):
-    """A source file, or some functions of it, with the test files of each of the ``STAGES``."""
+    """A source file, or some of its functions or lines, with the test files of each of the ``STAGES``."""
 
     path: Path
     stages: Sequence[list[str]]
     functions: Sequence[str] = ()
+    lines: Collection[int] = ()
 
     def mutations(self, source: str, tree: ast.Module) -> Iterator[Mutation]:
         if self.functions:
             named = [node for node in ast.walk(tree) if getattr(node, "name", "") in self.functions]
             tree = ast.Module(named, [])
-        return mutations_of(self.path, source, tree)
+        found = mutations_of(self.path, source, tree)
+        return (mutation for mutation in found if not self.lines or mutation.line in self.lines)
 
 
 @cache
-def listed_files() -> dict[Path, tuple[str, list[str]]]:
-    """The protocol of each file, and its functions if only some are listed."""
-    listed: dict[Path, tuple[str, list[str]]] = {}
+def listed_files() -> dict[Path, dict[str, list[str]]]:
+    """The protocols of each file, each with its functions if it lists only some."""
+    listed: dict[Path, dict[str, list[str]]] = {}
     for name, protocol in PROTOCOLS.items():
         for source in protocol.sources.split():
             pattern, _, functions = source.partition("::")
             for file in matching("sadik", pattern):
-                listed.setdefault(Path(file), (name, functions.split(",") if functions else []))
+                owners = listed.setdefault(Path(file), {})
+                if all(owners.values()):
+                    owners[name] = functions.split(",") if functions else []
     return listed
 
 
 def targets_of(name: str) -> Iterator[Target]:
     protocol = PROTOCOLS[name]
     later = [matching("tests", patterns) for patterns in (protocol.tests, protocol.integration)]
-    for path, (owner, functions) in listed_files().items():
-        if owner == name:
-            yield Target(path, [nearest(path)[0], *later], functions)
+    for path, owners in listed_files().items():
+        if name in owners:
+            yield Target(path, [nearest(path)[0], *later], owners[name])
+
+
+def file_target(path: Path) -> Target:
+    """A whole file, with the tests of its protocols if it has any, or else with the nearest tests."""
+    own, others = nearest(path)
+    protocols = [PROTOCOLS[name] for name in listed_files().get(path, ())]
+    tests = matching("tests", " ".join(protocol.tests for protocol in protocols))
+    integration = matching("tests", " ".join(protocol.integration for protocol in protocols))
+    return Target(path, [own, tests or others, integration])
+
+
+def changed_lines(commit: str, root: Path = ROOT) -> dict[Path, set[int]]:
+    """The lines that the work tree has added or changed since a commit, in Python files that git tracks."""
+    command = ["git", "diff", "--unified=0", "--find-renames", "--no-prefix", commit, "--", "*.py"]
+    diff = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, text=True, check=True).stdout
+    changed: dict[Path, set[int]] = {}
+    for file, first, count in re.findall(r"^\+\+\+ (.+)|^@@ \S+ \+(\d+),?(\d*) @@", diff, re.MULTILINE):
+        if file:
+            lines = changed[Path(file)] = set()
+        else:
+            lines.update(range(int(first), int(first) + int(count or 1)))
+    return {path: lines for path, lines in changed.items() if lines}
+
+
+def changed_targets(changed: Mapping[Path, set[int]]) -> Iterator[Target]:
+    """The changed lines of the package. The changed tests look for their mutations too, the nearest first."""
+    tests = [str(path) for path in changed if path.name.startswith("test_")]
+    tests = [test for test in tests if not test.startswith(_UNAFFECTED)]
+    for path, lines in changed.items():
+        if path.is_relative_to("sadik"):
+            own, usual, integration = file_target(path).stages
+            folder = str(Path("tests", *path.parts[1:2]))
+            near = [test for test in tests if test.startswith(folder)]
+            yield Target(path, [own + near, usual + tests, integration], lines=lines)
 
 
 def matching(folder: str, patterns: str) -> list[str]:
@@ -92,15 +134,16 @@ class Hunt:
         lines: Sequence[int],
         numbers: Sequence[int],
     ) -> None:
-        self._stages = {target.path: dict(zip(STAGES, target.stages, strict=False)) for target in targets}
-        self._sources = {path: (ROOT / path).read_text() for path in self._stages}
+        self._sources = {target.path: (ROOT / target.path).read_text() for target in targets}
         self._trees = {path: ast.parse(source) for path, source in self._sources.items()}
-        found = [
-            mutation
-            for target in targets
-            for mutation in target.mutations(self._sources[target.path], self._trees[target.path])
-            if not lines or mutation.line in lines
-        ]
+        # A mutation of several targets is drawn as often as any other, and gets the tests of all.
+        self._stages: dict[Mutation, dict[str, list[str]]] = {}
+        for target in targets:
+            for mutation in target.mutations(self._sources[target.path], self._trees[target.path]):
+                for stage, files in zip(STAGES, target.stages, strict=False):
+                    self._stages.setdefault(mutation, {}).setdefault(stage, []).extend(files)
+        found = [mutation for mutation in self._stages if not lines or mutation.line in lines]
+        self.total = len(found)
         self.mutations = random.Random(draw).sample(found, min(count, len(found)))
         self.alive = {
             number: mutation
@@ -113,7 +156,7 @@ class Hunt:
     @property
     def tests(self) -> list[str]:
         """The files that look for the mutations."""
-        stages = (files for mutation in self.alive.values() for files in self._stages[mutation.path].values())
+        stages = (files for mutation in self.alive.values() for files in self._stages[mutation].values())
         return sorted({file for files in stages for file in files})
 
     @pytest.hookimpl(tryfirst=True)
@@ -146,7 +189,7 @@ class Hunt:
         """The test files of each mutation, stage by stage, for as long as it survives."""
         for stage in STAGES:
             for number, mutation in list(self.alive.items()):
-                for file in self._stages[mutation.path].get(stage, ()):
+                for file in self._stages[mutation].get(stage, ()):
                     if number in self.alive:
                         yield file
 
@@ -190,11 +233,23 @@ def _cpu_s() -> float:
     "protocols",
     type=click.Choice(["all", *PROTOCOLS]),
     multiple=True,
-    help="Mutate the files of a protocol, and run its tests, including deep ones.",
+    help="Mutate the files of a protocol.",
+)
+@click.option(
+    "--since", metavar="COMMIT", help="Mutate the lines of sadik/ that have changed since a commit."
+)
+@click.option(
+    "--exclude",
+    "excluded",
+    type=click.Path(exists=True, path_type=Path),
+    multiple=True,
+    help="Skip this path.",
 )
 @click.option("--count", type=click.IntRange(1), default=20, show_default=True, help="Mutations to plant.")
 @click.option(
-    "--seeds", type=click.IntRange(0), help="For each mutation: by default 100, or 0 with --protocol."
+    "--seeds",
+    type=click.IntRange(0),
+    help="For each mutation: by default 100, or 0 with --protocol or --since.",
 )
 @click.option("--draw", default=1, show_default=True, help="Another number draws other mutations.")
 @click.option("--line", "lines", type=click.IntRange(1), multiple=True, help="Only mutations on this line.")
@@ -209,6 +264,8 @@ def _cpu_s() -> float:
 def mutations(
     files: tuple[Path, ...],
     protocols: tuple[str, ...],
+    since: str | None,
+    excluded: tuple[Path, ...],
     count: int,
     seeds: int | None,
     draw: int,
@@ -217,27 +274,31 @@ def mutations(
     tests: tuple[Path, ...],
 ) -> None:
     """Change conditions of FILES one at a time, and tell what nobody notices."""
-    sources, chosen = ([one.resolve().relative_to(ROOT) for one in some] for some in (files, tests))
-    targets = [Target(path, nearest(path)) for path in sources]
+    sources, skipped, chosen = (
+        [one.resolve().relative_to(ROOT) for one in some] for some in (files, excluded, tests)
+    )
+    targets = [*map(file_target, sources)]
     for name in PROTOCOLS if "all" in protocols else protocols:
         targets += targets_of(name)
+    if since:
+        targets += changed_targets(changed_lines(since))
+    targets = [target for target in targets if not any(map(target.path.is_relative_to, skipped))]
     if chosen:
         targets = [target._replace(stages=[[*map(str, chosen)]]) for target in targets]
     if seeds is None:
-        seeds = 0 if protocols else 100
+        seeds = 0 if protocols or since else 100
     hunt = Hunt(targets, count, draw, seeds, lines, numbers)
     if not hunt.alive:
-        raise click.UsageError("no mutation is selected: name a file or a --protocol")
+        raise click.UsageError("no mutation is selected: name a file, a --protocol or --since")
     is_compiled = any((ROOT / one.path).with_suffix(".pxd").exists() for one in hunt.alive.values())
     if is_compiled and os.environ.get("SADIK_KERNELS", "native") == "native":
         # A mutation is planted in the source, so the source must run.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"SADIK_KERNELS": "mixed"})
     # Each look is told of here, and not by pytest.
     quiet = ["-q", "-s", "--tb=no", "--continue-on-collection-errors", "-p", "no:cacheprovider"]
-    deep = ["-m", "not torture"] if protocols else []
-    pytest.main([*quiet, "--assert=plain", *deep, *hunt.tests], plugins=[hunt])
+    pytest.main([*quiet, "--assert=plain", "-m", "not torture", *hunt.tests], plugins=[hunt])
     click.echo(f"{hunt.count - len(hunt.alive)} of {hunt.count} noticed")
-    click.echo(f"# {_cpu_s():.0f} s of CPU time")
+    click.echo(f"# drawn from {hunt.total} mutations; {_cpu_s():.0f} s of CPU time")
     sys.exit(1 if hunt.alive else 0)
 
 

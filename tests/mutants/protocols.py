@@ -1,6 +1,7 @@
 """The source files of each protocol, and the tests that run against their mutants.
 
-A file belongs to the first protocol that matches it. Every file of ``node/`` must have one.
+A file belongs to the first protocol that matches all of it, and earlier ones may list some of its functions.
+Every file of ``node/`` must have a protocol.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ class Protocol(NamedTuple):
     """Space-separated glob patterns.
 
     Attributes:
-        sources: Relative to ``sadik/``. ``FILE::NAME,NAME`` selects some functions.
+        sources: Relative to ``sadik/``. ``FILE::NAME,NAME`` selects some functions or classes.
         tests: Relative to ``tests/``, the fastest first.
         integration: Slower tests, which run only if a mutant survives ``tests``.
     """
@@ -23,6 +24,32 @@ class Protocol(NamedTuple):
 
 
 PROTOCOLS = {
+    "witness": Protocol(
+        "node/quorums/selection.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
+        "read_quorum,comparison_quorum node/coordinator/routing.py::ranks,_serving_by "
+        "node/takeover/scopes.py::SiteScope",
+        "node/quorums/test_s*.py node/coordinator/test_routes.py",
+        "slow_links/test_failback.py slow_links/test_sites.py",
+    ),
+    "failback": Protocol(
+        "node/keyspace/failback.py node/takeover/stand_ins.py "
+        "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,give_back,_follow_marks "
+        "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
+        "node/quorums/selection.py::joint_quorums,serving_primaries",
+        "node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
+        "slow_links/test_failback.py",
+    ),
+    "contexts": Protocol(
+        "node/coordinator/context*.py node/coordinator/request_batcher.py commands/context_batches.py",
+        "node/coordinator/test_context*.py node/coordinator/test_request_batcher.py "
+        "node/coordinator/test_get_and_put.py commands/test_native.py",
+        "node/test_contexts_and_times.py node/test_cold_reads.py api/http/test_application.py",
+    ),
+    "cold-reads": Protocol(
+        "storage/cold_reads.py node/coordinator/prefetch.py",
+        "node/test_cold_reads.py",
+        "node/data/test_trees.py",
+    ),
     "takeover": Protocol(
         "node/takeover/*.py node/data/fence.py node/coordinator/waking.py",
         "node/takeover/test_*.py",
@@ -33,8 +60,8 @@ PROTOCOLS = {
         "features/conversions/test_*.py",
         "features/keyspace/test_*conversion*.py api/test_spare_buckets.py",
     ),
-    "cold-reads": Protocol(
-        "storage/cold_reads.py storage/full_scan.py node/full_scans.py node/coordinator/prefetch.py",
+    "full-scan": Protocol(
+        "storage/full_scan.py node/full_scans.py",
         "storage/test_full_scan.py node/data/test_trees.py node/test_cold_reads.py",
         "node/garbage_collection/test_full_scan.py node/test_wiring.py",
     ),
@@ -71,7 +98,7 @@ PROTOCOLS = {
     ),
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
-        "features/transactions/write_back.py node/keyspace/failback.py node/keyspace/pauses.py",
+        "features/transactions/write_back.py node/keyspace/pauses.py",
         "node/quorums/test_s*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
         "commands/test_routing.py node/takeover/test_broken_links.py "
@@ -79,7 +106,7 @@ PROTOCOLS = {
         "features/operations/test_node_down.py slow_links/test_failback.py",
     ),
     "quorum": Protocol(
-        "node/coordinator/*.py node/quorums/*.py node/replica/*.py commands/context_batches.py",
+        "node/coordinator/*.py node/quorums/*.py node/replica/*.py",
         "node/quorums/test_*.py node/replica/test_*.py node/coordinator/test_*.py",
         "node/test_wiring.py node/test_replica_turns.py node/test_refused_commits.py "
         "node/test_cluster_rea*.py node/test_answers_that_count.py node/test_contexts_and_times.py "

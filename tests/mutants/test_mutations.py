@@ -12,7 +12,17 @@ import numpy as np
 import pytest
 
 from tests.mutants.mutation import are_apart, groups_apart, mutations_of, planted_together
-from tests.mutants.mutations import ROOT, listed_files, matching, nearest, targets_of
+from tests.mutants.mutations import (
+    ROOT,
+    Hunt,
+    changed_lines,
+    changed_targets,
+    file_target,
+    listed_files,
+    matching,
+    nearest,
+    targets_of,
+)
 from tests.mutants.noticing import Look, Looker
 from tests.mutants.planting import Loaded, listen, probed
 from tests.mutants.protocols import PROTOCOLS
@@ -62,7 +72,7 @@ def test_every_pattern_of_a_protocol_matches(name: str) -> None:
             assert matching(folder, pattern.partition("::")[0]), pattern
     for target in targets_of(name):
         for function in target.functions:
-            assert f"def {function}(" in (ROOT / target.path).read_text()
+            assert re.search(rf"(def|class) {function}\b", (ROOT / target.path).read_text()), function
 
 
 def test_every_file_of_the_core_of_admission_and_of_commit_order_has_a_protocol() -> None:
@@ -76,6 +86,40 @@ def test_a_file_belongs_to_the_first_protocol_that_matches_it() -> None:
     fence = Path("sadik/node/data/fence.py")
     assert fence in [target.path for target in targets_of("takeover")]
     assert fence not in [target.path for target in targets_of("store")]
+
+
+def test_a_mutation_of_several_targets_is_drawn_once() -> None:
+    whole = file_target(Path("sadik/node/takeover/scopes.py"))
+    (part,) = (target for target in targets_of("witness") if target.path == whole.path)
+    totals = [Hunt(targets, 1, 1, 0, (), ()).total for targets in ([part], [whole], [part, whole])]
+    assert 0 < totals[0] < totals[1] == totals[2]
+    assert {*part.stages[1], "tests/node/takeover/test_decisions.py"} <= {*whole.stages[1]}
+
+
+def test_changed_lines_are_those_of_the_work_tree_and_a_renamed_file_has_none(tmp_path: Path) -> None:
+    def git(*words: str) -> None:
+        subprocess.run(["git", *words], cwd=tmp_path, check=True, capture_output=True)
+
+    def write(**files: str) -> None:
+        for name, lines in files.items():
+            tmp_path.joinpath(f"{name}.py").write_text("".join(f"{line}\n" for line in lines))
+        git("add", ".")
+
+    git("init")
+    write(edited="abcdef", shortened="gh", old="ijk", removed="lm")
+    git("-c", "user.name=a", "-c", "user.email=a@b", "commit", "--no-gpg-sign", "-m", "Begin")
+    git("mv", "old.py", "renamed.py")
+    git("rm", "removed.py")
+    write(edited="aXcdYZf", shortened="g", added="no")
+    assert changed_lines("HEAD", tmp_path) == {Path("edited.py"): {2, 5, 6}, Path("added.py"): {1, 2}}
+
+
+def test_changed_tests_look_for_the_mutations_of_changed_lines() -> None:
+    files = ["sadik/node/pace.py", "tests/api/test_a.py", "tests/node/test_b.py", "tests/system/test_c.py"]
+    (target,) = changed_targets({Path(file): {3} for file in files})
+    assert target.stages[0] == ["tests/node/test_pace.py", files[2]]
+    assert {*files} & {*target.stages[1]} == {files[1], files[2]}
+    assert {mutation.line for mutation in target.mutations(SOURCE, ast.parse(SOURCE))} == {3}
 
 
 def test_mutations_that_are_apart_are_planted_together() -> None:
