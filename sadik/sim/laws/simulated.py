@@ -186,8 +186,7 @@ class SimulatedMachines:
 
     def narrow(self, sender: str, receiver: str, bytes_per_s: int) -> None:
         for hosts in product(self._hosts(sender), self._hosts(receiver)):
-            path = self._cluster.network.path(*hosts)
-            path.weather = replace(path.weather, bytes_per_s=bytes_per_s or Weather().bytes_per_s)
+            self._cluster.network.set_bandwidth(*hosts, bytes_per_s or Weather().bytes_per_s)
 
     def set_clock(self, name: str, offset_ms: int) -> None:
         for node in self._processes[name]:

@@ -115,6 +115,12 @@ class Network:
             for stream in list(self._streams_between(sender, receiver)):
                 stream.send_again()
 
+    def set_bandwidth(self, sender: str, receiver: str, bytes_per_s: float) -> None:
+        """Change the bandwidth of a path. A higher one also applies to the bytes that are already queued."""
+        retime = self.path(sender, receiver).set_bandwidth(self.loop.now_s, bytes_per_s)
+        for stream in self._streams_between(sender, receiver):
+            stream.reschedule(retime)
+
     def reset(self, one: str, other: str) -> int:
         """Break every connection between two hosts, as seen by both; returns how many."""
         found = [*self._streams_between(one, other), *self._streams_between(other, one)]

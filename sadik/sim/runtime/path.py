@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import log
 
 
@@ -64,6 +64,22 @@ class NetworkPath:
         if self.clogged_until_s > sent_s:
             sent_s = self.clogged_until_s
         return sent_s + self.latency_s()
+
+    def set_bandwidth(self, now_s: float, bytes_per_s: float) -> Callable[[float], float]:
+        """Change the bandwidth, and drain the queue faster if it has risen.
+
+        Returns:
+            A function that maps the arrival time of queued bytes to their new one.
+        """
+        saved = max(0.0, 1 - self.weather.bytes_per_s / bytes_per_s)
+        busy_until_s = self._busy_until_s
+
+        def retime(time_s: float) -> float:
+            return time_s - saved * max(0.0, min(time_s, busy_until_s) - now_s)
+
+        self.weather = replace(self.weather, bytes_per_s=bytes_per_s)
+        self._busy_until_s = retime(busy_until_s)
+        return retime
 
     def tears_write(self) -> bool:
         """Draw whether the next write arrives in two pieces."""

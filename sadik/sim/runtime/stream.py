@@ -256,6 +256,14 @@ class SimulatedStream:
             when_s = self._loop.now_s + self._network.rng.expovariate(1 / _RETRANSMIT_S)
             self.other._post(when_s, self.other.arrive)
 
+    def reschedule(self, retime: Callable[[float], float]) -> None:
+        """Move the arrival times of the bytes in flight, because the path's bandwidth has changed."""
+        self._last_arrival_s = retime(self._last_arrival_s)
+        for index, (before_s, data) in enumerate(list(self._in_flight)):
+            if (arrival_s := retime(before_s)) < before_s:
+                self._in_flight[index] = arrival_s, data
+                self._loop.schedule(self.other.process, arrival_s, self.other._arrival)
+
     def _send_reset(self) -> None:
         """Send a reset to the other end."""
         back = self._path

@@ -37,6 +37,27 @@ def test_bandwidth_takes_time() -> None:
     hosts(story, Weather(latency_s=0.001, bytes_per_s=1e4, torn=0))
 
 
+def test_queued_bytes_do_not_block_a_path_after_its_bandwidth_returns() -> None:
+    """Otherwise a thin link would outlast its fault, and the campaign would blame the cluster."""
+
+    async def story(one: Hosts) -> None:
+        near, far = await one.connect()
+        sent = bytes(range(250)) * 800
+        one.network.set_bandwidth(A, B, 4000)
+        near.transport.write(sent)
+        await asyncio.sleep(1)
+        assert len(far.data) <= 4000
+        one.network.set_bandwidth(A, B, 1e6)
+        near.transport.write(b"later")
+        await asyncio.sleep(0.1)
+        assert 90_000 < len(far.data) < 110_000
+        assert one.network.path(A, B).arrival_s(one.network.loop.now_s, 0) < one.network.loop.now_s + 0.15
+        await asyncio.sleep(0.15)
+        assert far.data == sent + b"later"
+
+    hosts(story, Weather(latency_s=0.001, torn=0))
+
+
 def test_a_closed_path_holds_bytes_back_and_breaks_nothing() -> None:
     async def story(one: Hosts) -> None:
         near, far = await one.connect()
