@@ -673,6 +673,14 @@ class NodeConfig(Component):
         "list. If no cluster exists, the first seed creates it once all other seeds respond.",
         name="seed_node",
     )
+    rejoin_wait_ms: int = setting(
+        3 * SECOND,
+        "milliseconds",
+        "How long a node with an empty directory and a fixed --peer address waits for its former cluster to "
+        "dial it, before it creates a cluster. Add three round trips on slow links; 0 disables the wait.",
+        low=0,
+        high=HOUR,
+    )
     await_layout: bool = setting(
         False,
         "flag",

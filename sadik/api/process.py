@@ -194,6 +194,7 @@ async def assemble(
             events=events,
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
             cluster_port=resp.cluster,
+            full_quotas=quotas.full,
         )
         whole_node.serve(node.administration, node.about, registry)
         cleanup.callback(overview.stop)

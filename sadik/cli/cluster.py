@@ -129,6 +129,12 @@ def ring(session: CliSession, partition: int | None, tokens: bool) -> None:
     "to the previous layout. No data is lost.",
 )
 @click.option(
+    "--force",
+    is_flag=True,
+    help="With --revert, end a rebalancing that lost nodes block, even without a majority. If reads have "
+    "switched already, it is completed instead. Writes that unreachable nodes still acknowledge may be lost.",
+)
+@click.option(
     "--placement",
     metavar="NAME",
     help="Plan a new placement strategy: balanced, tokens, copysets, or an installed plugin.",
@@ -140,20 +146,22 @@ def ring(session: CliSession, partition: int | None, tokens: bool) -> None:
     help="Plan for T tokens or T copysets per node.",
 )
 @click.pass_obj
-def plan(session: CliSession, revert: bool, placement: str | None, vnodes: int | None) -> None:
+def plan(session: CliSession, revert: bool, force: bool, placement: str | None, vnodes: int | None) -> None:
     """Show the data that the planned changes would move, and any unmet placement constraints.
 
     The chance of loss is the probability that the stated number of randomly failing nodes hold all replicas
     of some key.
     """
+    if force and not revert:
+        raise click.UsageError("--force goes only with --revert")
     wanted = {name: it for name, it in (("placement", placement), ("vnodes", vnodes)) if it is not None}
     if wanted:
         if revert:
             raise click.UsageError("--revert does not go with --placement or --vnodes")
         _stage(session, {"action": "placement", **wanted})
         return
-    remote = session.remote
-    document = remote.delete("/v1/layout/stage") if revert else remote.get("/v1/layout/plan")
+    remote, path = session.remote, "/v1/layout/stage" + "?force=1" * force
+    document = remote.delete(path) if revert else remote.get("/v1/layout/plan")
     session.show(document, *tables.plan(document))
 
 

@@ -115,6 +115,8 @@ class DemoNode:
         return [
             *identity,
             *(["--resp-cluster", cluster] if self.has_cluster_port else []),
+            # All nodes of a demo are seeds, so it has no other former members to wait for.
+            *("--rejoin-wait-ms", "0"),
             "--sync",
             sync,
             *more,

@@ -1,4 +1,4 @@
-"""The state of the attempts to dial an address, and a throttle for log lines about refused peers."""
+"""The state of the attempts to dial an address, and the bookkeeping of refused peers."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ NEVER_NS: Final = 2**63
 PAUSE_NS: Final = 600_000_000_000
 """The least time between two equal log lines."""
 _LINES_MAX: Final = 1000
+_CALLERS_MAX: Final = 256
+_RECENT_NS: Final = 30_000_000_000
 
 
 class LogThrottle:
@@ -34,6 +36,26 @@ class LogThrottle:
             self._due_ns.clear()
         self._due_ns[line] = now_ns + PAUSE_NS
         return True
+
+
+class ForeignCallers:
+    """The nodes of other clusters that dial this node by name, because they have it as a member."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._last_ns: dict[str, int] = {}
+
+    def note(self, node: str) -> None:
+        """Record a refused dial. An empty name is ignored."""
+        if len(self._last_ns) >= _CALLERS_MAX:
+            self._last_ns.clear()
+        if node:
+            self._last_ns[node] = self._clock.monotonic_ns()
+
+    def recent(self) -> list[str]:
+        """Return the callers of the last 30 seconds, sorted."""
+        since_ns = self._clock.monotonic_ns() - _RECENT_NS
+        return sorted(node for node, at_ns in self._last_ns.items() if at_ns > since_ns)
 
 
 @dataclass(slots=True, eq=False)

@@ -127,7 +127,8 @@ class InboundHandshake:
         if hello.lane not in LANES:
             return Refuse(NOT_ADMITTED, f"there is no lane {hello.lane}")
         if reason := check_cluster(self._identity, identity):
-            return Refuse(NOT_ADMITTED, reason)
+            is_wanted = identity.cluster_id and hello.wanted == self._identity.node
+            return Refuse(NOT_ADMITTED, reason, identity.node if is_wanted else "")
         if hello.wanted and hello.wanted != self._identity.node:
             return Refuse(NOT_ADMITTED, f"this is node {self._identity.node}, not {hello.wanted}")
         self._keys = shared

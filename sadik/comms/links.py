@@ -31,7 +31,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from sadik.comms.dial import NEVER_NS, NOBODY, Dial, LogThrottle
+from sadik.comms.dial import NEVER_NS, NOBODY, Dial, ForeignCallers, LogThrottle
 from sadik.comms.failure_detection import FailureDetector, PeerMonitor
 from sadik.comms.handshake import GreetedPeer, InboundHandshake, OutboundHandshake, keys_of, refuse
 from sadik.comms.link import SILENT, LaneCounters, Link, Wire
@@ -118,6 +118,7 @@ class Links(ABC):
         self._clock = clock
         self._entropy = entropy
         self._log_throttle = LogThrottle(clock)
+        self.foreign_callers = ForeignCallers(clock)
         self.on_not_admitted: Callable[[NodeId, str], None] = lambda node, reason: None
         self.take_view: Callable[[NodeId, bytes], None] = lambda node, payload: None
         self._view = b""
@@ -442,6 +443,7 @@ class Links(ABC):
                 del self._closing[refused[0]]
                 refused[0].wire.abort()
             if refusal.code == NOT_ADMITTED:
+                self.foreign_callers.note(refusal.node)
                 name = f" as node {link.identity.node}" if link.identity.node else ""
                 if self._log_throttle.is_due(f"{peer.rpartition(':')[0]}{name} {refusal.reason}"):
                     log.warning("%s%s is not let in: %s", peer, name, refusal.reason)

@@ -6,7 +6,7 @@ from typing import Final, Literal, get_args
 
 from sadik.env.clock import Clock
 
-Limit = Literal["client_buffers", "script_memory", "script_time", "tracked_keys"]
+Limit = Literal["client_buffers", "connections", "script_memory", "script_time", "tracked_keys"]
 
 _RECENT_NS: Final = 600_000_000_000
 

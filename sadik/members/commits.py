@@ -37,6 +37,7 @@ class Commits:
     Attributes:
         takes_turns: A commit first needs the vote of the first live node. So programs that commit at all
             nodes at once cannot split the votes, which would block them all until the votes expire.
+        check_resize: Gets the layout that a change of N would commit, and may refuse it with an exception.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class Commits:
         is_stored: Callable[[], bool],
     ) -> None:
         self.takes_turns = False
+        self.check_resize: Callable[[Layout], None] = lambda layout: None
         self._me = me
         self._state = state
         self._may_found = may_found
@@ -106,7 +108,10 @@ class Commits:
             QuorumMissed, Unavailable, StorageError: As ``commit``.
         """
         current = self._settled_layout()
-        return await self._amend(current, partial(self._state.resize, ResizedBucket(bucket, before, after)))
+        resized, planned = ResizedBucket(bucket, before, after), LayoutState(current)
+        planned.resize(resized)
+        self.check_resize(planned.layout)
+        return await self._amend(current, partial(self._state.resize, resized))
 
     async def divide(self, node: NodeId, processes: int) -> Layout:
         """Give a node of the layout another number of processes. The staged changes stay staged.

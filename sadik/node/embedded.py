@@ -54,7 +54,7 @@ async def open_node(
 
     Args:
         seeds: Addresses of nodes whose cluster a new node joins. Without any, it founds a cluster, unless
-            its former cluster dials its fixed ``peer`` address within three seconds.
+            its former cluster dials its fixed ``peer`` address within ``rejoin_wait_ms``.
         peer: The listen address. ``transport`` serves the addresses of its scheme.
         data: The data directory. Without one, the data is kept in memory.
         options: Options of ``sadik-node``, such as ``partitions=64``.

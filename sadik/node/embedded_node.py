@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -28,8 +29,6 @@ from sadik.node.keyspace.property_changes import PropertyChanges
 from sadik.node.node import Node
 
 TIMEOUT_MS: Final = 30_000
-_REJOIN_MS: Final = 3000
-"""The members of a cluster dial a node that is down at least once in this time."""
 _WATCH_INTERVAL_S: Final = 0.1
 _PAGE_KEYS: Final = 1000
 _PROPERTIES: Final = ("n", "r", "w", "pr", "pw", "home", "lww", "ttl_ms", "siblings_max")
@@ -72,7 +71,9 @@ class EmbeddedNode(Node):
             self.batches, store, self.peers, lambda: self.exchange.is_complete, timeout_ms
         )
         self._property_changes = PropertyChanges(members, store, self.sync, self.pauses, self._has_keys)
-        self._node_changes = NodeChanges(members, self.buckets.copies, self.cluster_state.sync_layout)
+        self._node_changes = NodeChanges(
+            members, self.buckets.copies, self.cluster_state.sync_layout, self.moves.obstacle
+        )
 
     # Membership.
 
@@ -88,7 +89,7 @@ class EmbeddedNode(Node):
 
         Raises:
             InvalidRequest: The placement has failed.
-            Unavailable: Too many nodes are down, or a wait has timed out. A committed change continues.
+            Unavailable: A needed node is down, or a wait has timed out. A committed change continues.
         """
         self._check_call(timeout_ms)
         await self._node_changes.add({*_names_in(names)}, timeout_ms)
@@ -98,7 +99,8 @@ class EmbeddedNode(Node):
     ) -> None:
         """Take live or dead nodes out of the layout, and wait until the other nodes have their data.
 
-        A live node keeps coordinating requests, and leaves the cluster for good when it stops.
+        A live node keeps coordinating requests, and leaves the cluster for good when it stops. A
+        rebalancing that a dead node blocks is abandoned first.
 
         Args:
             force: Continue without a majority, and give up the writes that only the dead nodes have.
@@ -227,13 +229,12 @@ async def run_node(
     config: NodeConfig, environment: Environment, join_timeout_ms: int
 ) -> AsyncIterator[EmbeddedNode]:
     """Join or found a cluster, and run a node in it for the duration of the block."""
-    # The former cluster of a founder can find it only at its old address.
-    rejoin_ms = min(_REJOIN_MS, join_timeout_ms // 2) if config.peer.is_settled else 0
+    config = replace(config, rejoin_wait_ms=min(config.rejoin_wait_ms, join_timeout_ms // 2))
     async with AsyncExitStack() as cleanup:
         cleanup.callback(environment.worker.close)
         try:
             async with asyncio.timeout(join_timeout_ms / 1000):
-                joined = await join_cluster(config, environment, EmbeddedNode.FEATURES, rejoin_ms)
+                joined = await join_cluster(config, environment, EmbeddedNode.FEATURES)
         except TimeoutError:
             asked = ", ".join(map(str, config.seed_nodes))
             raise Unavailable(

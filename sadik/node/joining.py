@@ -1,4 +1,10 @@
-"""The first start of a node with seeds: it learns its cluster's identity before it writes anything."""
+"""The start of a node on an empty directory: it learns its cluster's identity before it writes anything.
+
+The node asks its seeds. If they have no cluster, or there are none, the node may still be a member that has
+lost its disk. Members dial a peer that is down at least every two seconds, so the node listens for
+``rejoin_wait_ms`` before it founds a cluster. A network partition can outlast that wait. The founder then
+refuses the dials of its former cluster, and ``sadik doctor`` reports them.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +20,6 @@ from sadik.comms.peers import Peers
 from sadik.comms.streams import StreamLinks
 from sadik.comms.transport import Identity
 from sadik.config import NodeConfig
-from sadik.env.awaiting import until
 from sadik.env.entropy import random_uint64
 from sadik.env.files import Files
 from sadik.errors import Unavailable
@@ -37,20 +42,17 @@ class _JoinLinks(SeedLinks, StreamLinks):
 
 
 async def join_cluster(
-    config: NodeConfig,
-    environment: Environment,
-    features: Sequence[str] = identity.ALL_FEATURES,
-    rejoin_ms: int = 0,
+    config: NodeConfig, environment: Environment, features: Sequence[str] = identity.ALL_FEATURES
 ) -> Joined:
-    """Ask the seed nodes for the cluster of a new directory, until one knows it or this node founds it.
+    """Find the cluster of a new directory through the seeds or former peers, or decide to found one.
 
-    Args:
-        rejoin_ms: A node that would found a cluster alone first waits this long for its former cluster.
     Returns:
         The identity record, not written yet, and the cluster's shared state (members, layout, buckets), empty
         for a founder; ``(None, {})`` for a directory that has a record, or with nobody to ask.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
+    # Former peers can find the node only at its old address.
+    rejoin_ms = config.rejoin_wait_ms if config.peer.is_settled else 0
     if not (config.seed_nodes or rejoin_ms):
         return None, {}
     if config.storage.engine != "memory":
@@ -78,6 +80,7 @@ async def join_cluster(
     peers.watch(callers.append, lambda node, reason: None)
     answer: JoinAnswer | frozenset[NodeId] | None = None
     await transport.start()
+    rejoin_until_s = asyncio.get_running_loop().time() + rejoin_ms / 1000
     try:
         if config.seed_nodes:
             log.info("asking %s which cluster to join", ", ".join(map(str, config.seed_nodes)))
@@ -90,8 +93,9 @@ async def join_cluster(
                 entropy=entropy,
                 pause=asyncio.sleep,
             )
-        if rejoin_ms and not answer:
-            answer = await _rejoin(me, peers, callers, rejoin_ms)
+        if rejoin_ms and not isinstance(answer, JoinAnswer):
+            log.info("waiting up to %d ms for a former cluster of this node to dial it", rejoin_ms)
+            answer = await _rejoin(me, peers, callers, rejoin_until_s) or answer
     finally:
         await transport.stop()
     if not isinstance(answer, JoinAnswer):
@@ -115,16 +119,20 @@ async def join_cluster(
     return record, stored
 
 
-async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], wait_ms: int) -> JoinAnswer | None:
-    """Ask the members of a cluster that have dialled this node. Returns None unless it is one of theirs."""
-    if not await until(lambda: any(one.cluster_id for one in callers), wait_ms, _POLL_S):
-        return None
+async def _rejoin(me: NodeId, peers: Peers, callers: list[Identity], until_s: float) -> JoinAnswer | None:
+    """Ask the nodes that dial this one for their cluster. Returns None if none has it as a member."""
+    unrelated = {""}
     while True:
-        # A cluster is known to exist, so a failure is no reason to found another.
-        for caller in dict.fromkeys([one.node for one in callers if one.cluster_id]):
+        members = {peer.node: peer.cluster_id for peer in callers if peer.cluster_id not in unrelated}
+        # While a caller's cluster is unknown, a failed request is no reason to found another.
+        if not members and asyncio.get_running_loop().time() >= until_s:
+            return None
+        for caller, cluster_id in members.items():
             with suppress(Unavailable):
                 answer = await ask_to_join(me, peers, caller)
-                return answer if me in open_members(answer.stored()).present() else None
+                if me in open_members(answer.stored()).present():
+                    return answer
+                unrelated.add(cluster_id)
         await asyncio.sleep(_POLL_S)
 
 

@@ -200,6 +200,7 @@ class Shape:
             zone=f"z{number % self.zones}" if self.zones else "default",
             peer=Address(host, PEER_PORT),
             seed_nodes=tuple(Address(host_of(seed), PEER_PORT) for seed in seeds if seed != number),
+            rejoin_wait_ms=0,
             without_slots=not self.slots,
             secret=self.secret,
             insecure=True,

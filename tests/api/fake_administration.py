@@ -187,8 +187,8 @@ class FakeAdministration:
         self.staged.append(dict(change))
         return await self.plan()
 
-    async def revert(self) -> dict[str, Any]:
-        self.orders.append(("revert",))
+    async def revert(self, force: bool = False) -> dict[str, Any]:
+        self.orders.append(("revert", "force") if force else ("revert",))
         self._fail()
         self.staged.clear()
         return await self.plan()

@@ -27,6 +27,7 @@ from tests.certificates import Authority
 
 def configuration(directory: str, http_port: int = 0) -> NodeConfig:
     return NodeConfig(
+        rejoin_wait_ms=0,
         data_directory=directory,
         resp=RespConfig(listen=Address("127.0.0.1", 0)),
         http=HttpConfig(listen=Address("127.0.0.1", http_port)),

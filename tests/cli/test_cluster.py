@@ -165,6 +165,7 @@ def test_plan_says_how_long_it_may_take_and_what_is_under_way(sadik, scripted):
 def test_revert_forgets_what_is_staged(sadik, scripted):
     scripted.on("DELETE", "/v1/layout/stage", EMPTY_PLAN)
     assert sadik("plan", "--revert").out.startswith("Nothing is planned.")
+    assert sadik("plan", "--force").code == 2
 
 
 @pytest.mark.parametrize(

@@ -138,7 +138,7 @@ def test_node_is_described_by_its_arguments(tmp_path):
     assert " ".join(demo.command(demo.nodes[2])) == (
         "sadik-node --node-id n3 --host-label n3 --data /d/n3 --resp 127.0.0.1:7399 --http 127.0.0.1:7400 "
         f"--peer 127.0.0.1:7401 --seed-node {seeds} --resp-cluster 127.0.0.1:7402 "
-        "--sync always --log-level debug"
+        "--rejoin-wait-ms 0 --sync always --log-level debug"
     )
 
 

@@ -76,7 +76,7 @@ _log = logging.getLogger("sadik.http")
 
 _JSON: Final = "application/json"
 _ROUTES_IGNORING_QUERY: Final = (Route.HEALTH, Route.READY, Route.METRICS)
-_ROUTES_PARSING_QUERY: Final = (Route.CAN_STOP, Route.TRACE, *backup_routes.ROUTES)
+_ROUTES_PARSING_QUERY: Final = (Route.CAN_STOP, Route.STAGE, Route.TRACE, *backup_routes.ROUTES)
 _KEY_ROUTES: Final = (Route.VALUE, Route.KEYS, *typed_routes.TYPES)
 _NEEDS_READY: Final = (*_KEY_ROUTES, Route.BUCKETS, Route.BUCKET, Route.LINES)
 _LARGE_ANSWERS: Final = _KEY_ROUTES
@@ -361,7 +361,7 @@ class Application:
                     await operator_routes.can_stop(self._administration, self._overview, query, user)
                 )
             case route:
-                return await self._operator_route(request, route, reservation, user)
+                return await self._operator_route(request, route, target.query, reservation, user)
 
     def _must_stop_waiting(self, request: web.BaseRequest, target: Target, user: User) -> bool:
         """Whether the client of a pop has gone, or its user has lost the right to the bucket."""
@@ -479,11 +479,11 @@ class Application:
         return _json(document)
 
     async def _operator_route(
-        self, request: web.BaseRequest, route: Route, reservation: Reservation, user: User
+        self, request: web.BaseRequest, route: Route, query: bytes, reservation: Reservation, user: User
     ) -> web.Response:
         body = await self._json_body(request, self._limits.document_bytes_max, reservation)
         document = await operator_routes.answer(
-            self._administration, self._overview, route, request.method, body, user
+            self._administration, self._overview, route, request.method, body, user, query
         )
         return _json(document)
 

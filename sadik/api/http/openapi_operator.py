@@ -30,6 +30,15 @@ def paths() -> Json:
         "summary": "Drop the planned changes, or take back the last commit",
         "description": "If no change is planned, and the data of the last commit is still being copied, the "
         "layout before it counts again. Nothing is lost.",
+        "parameters": [
+            {
+                "name": "force",
+                "in": "query",
+                "schema": {"type": "integer", "enum": [1]},
+                "description": "Also ends the rebalancing, without the nodes that are down and without a "
+                "majority. If reads have switched already, the new layout is completed instead.",
+            }
+        ],
         "responses": responses("The plan without it.", "Plan", *_READ_ERRORS, "409"),
     }
     wait = _post_operation(

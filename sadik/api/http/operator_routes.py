@@ -111,6 +111,7 @@ async def answer(
     method: str,
     body: bytes,
     user: User,
+    query: bytes = b"",
 ) -> Mapping[str, Any]:
     """The document that answers a request for one of the operator routes.
 
@@ -138,9 +139,11 @@ async def answer(
             return await administration.tokens()
         case Route.PLAN:
             return await steer("plan", user.may(Right.READ_ALL))
+        case Route.STAGE if query and (method, query) != ("DELETE", b"force=1"):
+            raise InvalidRequest(f"{route.template} takes no query parameters, except force=1 with DELETE")
         case Route.STAGE if method == "DELETE":
             with conflicts():
-                return await steer("revert")
+                return await steer("revert", bool(query))
         case Route.STAGE:
             return await steer("stage", msgspec.to_builtins(decode(body, Change)))
         case Route.COMMIT:

@@ -22,6 +22,7 @@ from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.links import broken_links
 from sadik.api.overview.recent import CounterSampler
+from sadik.api.overview.refusals import cluster_refusals, node_refusals
 from sadik.api.overview.report import NodeReport, report
 from sadik.api.overview.sites import site_findings, sites_of
 from sadik.api.overview.summary import Predictions, exact_buckets, report_document, total
@@ -34,6 +35,7 @@ from sadik.comms.messages import Kind
 from sadik.env.clock import Clock
 from sadik.env.slow_links import read_plan
 from sadik.errors import ProtocolError, SadikError
+from sadik.features.access.quotas import Quota
 from sadik.ids import NodeId, node_of
 from sadik.members.layout import STEP_NAMES
 from sadik.metrics.instruments import HistogramChild
@@ -69,6 +71,7 @@ class OverviewService:
         disk: Looks at the disk of the data directory; None without one.
         events: This node's log events, the oldest first.
         certificate_ends_ms: Tells when the node's certificate ends; None without TLS.
+        full_quotas: Gives the storage quotas that are reached.
     """
 
     def __init__(
@@ -82,12 +85,14 @@ class OverviewService:
         events: Sequence[LogEvent] = (),
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
         cluster_port: ClusterPort | None = None,
+        full_quotas: Callable[[], Sequence[Quota]] = tuple,
     ) -> None:
         self._node = node
         self._clock = clock
         self._disk = disk
         self._events = events
         self._cluster_port = cluster_port
+        self._full_quotas = full_quotas
         self._certificate_ends_ms = certificate_ends_ms
         self._sampler = CounterSampler(clock, node.instruments, requests, errors)
         self.history = RecentHistory(node, clock, self._sampler)
@@ -171,6 +176,8 @@ class OverviewService:
                 copies,
                 exact,
                 [
+                    *cluster_refusals(self._node, self._full_quotas()),
+                    *node_refusals(by_name, limits.clock_offset_max_ms),
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
                     *oversized_findings(by_name),

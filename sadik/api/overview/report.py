@@ -102,6 +102,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         limits_hit: ``LimitHits.recent``.
         bottlenecks: ``LoadMonitor.bottlenecks``.
         refused_links: ``Membership.refusals``.
+        foreign_callers: ``ForeignCallers.recent``.
+        has_unknown_losses: Its log has lost records whose keys are unknown.
         is_terminating: See ``OverviewService.note_terminating``.
         buckets, queues: Its largest ones.
     """
@@ -149,6 +151,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     tombstones: int = 0
     refused_links: dict[NodeId, str] = {}
     is_terminating: bool = False
+    foreign_callers: list[str] = []
+    has_unknown_losses: bool = False
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -200,6 +204,8 @@ def report(
         limits_hit=node.limit_hits.recent(),
         bottlenecks=node.load.bottlenecks(),
         refused_links=node.members.refusals(),
+        foreign_callers=node.transport.foreign_callers.recent(),
+        has_unknown_losses=node.engine.in_doubt,
         is_terminating=is_terminating,
         open_files=open_files,
         open_files_max=open_files_max,

@@ -33,6 +33,10 @@ _LIMITS: Final = {
         "disconnected clients whose output buffers used too much memory",
         "The log names the clients. Make them read replies faster, or raise maxmemory-clients",
     ),
+    "connections": (
+        "rejected clients because it had too many connections",
+        "Close or pool connections, or raise --resp-connections-max",
+    ),
     "script_memory": (
         "aborted a script that exceeded its memory limit",
         "Process fewer elements per script call, or raise --resp-script-bytes-max",
@@ -141,7 +145,8 @@ def troubles(
             (
                 "warning",
                 text,
-                "Rebalancing resumes automatically once this is resolved. Monitor it with `sadik moves`",
+                "Rebalancing resumes automatically once this is resolved. Monitor it with `sadik moves`. If "
+                "the nodes that it needs are lost, run `sadik plan --revert`, with --force if necessary",
             )
         )
     found.sort(key=lambda one: one[0])
@@ -188,7 +193,9 @@ def _partitions(numbers: Sequence[int]) -> str:
 
 def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
     in_layout = {one["node"] for one in nodes if one["in_layout"]}
-    refused = {name: _refused_shares(one) for name, one in reports.items() if name in in_layout}
+    # Other nodes count only if none of the layout answers. ``cluster_refusals`` reports a missing layout.
+    counted_nodes = in_layout & reports.keys() or (in_layout and reports.keys())
+    refused = {name: _refused_shares(one) for name, one in reports.items() if name in counted_nodes}
     short = [name for name, shares in refused.items() if any(shares)]
     if short:
         reads, writes = (max(shares) for shares in zip(*refused.values(), strict=True))

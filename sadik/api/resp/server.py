@@ -272,6 +272,8 @@ class RespServer:
         if len(self._connections) > self.limits.connections_max or self._stopping:
             reply = Failure("ERR max number of clients reached")
             self.instruments.refuse_connection(reply)
+            if not self._stopping:
+                self.node.limit_hits.note("connections")
             connection.send(error(reply.value))
             connection.close_after_replies()
 

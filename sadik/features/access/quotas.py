@@ -260,6 +260,10 @@ class Quotas:
         """Whether any user or bucket has a limit."""
         return bool(self._quotas)
 
+    def full(self) -> list[Quota]:
+        """Return the quotas whose limit on bytes is reached."""
+        return [quota for quota in self._quotas.values() if quota.is_full]
+
     def allowance(self, user: str, bucket: bytes) -> Allowance | None:
         """Return the quotas of a user in a bucket, or None if there is no limit."""
         if not self._quotas:

@@ -27,10 +27,10 @@ from sadik.features.processes import whole_nodes
 from sadik.features.processes.local_processes import LocalProcesses
 from sadik.ids import NodeId, node_of, process_name
 from sadik.members.copies import sites_of
-from sadik.members.layout import COPYING
 from sadik.members.layout_change import LayoutChange, changed_placement
 from sadik.members.membership import Membership
 from sadik.members.move_reports import changes_of, missing_majority
+from sadik.members.node_changes import abandon_rebalancing
 from sadik.members.placements import Placement, tokens
 from sadik.members.plan import LayoutPlan
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
@@ -195,18 +195,22 @@ class Administration:
             count += 1
         return count
 
-    async def revert(self) -> dict[str, Any]:
+    async def revert(self, force: bool = False) -> dict[str, Any]:
         """Drop the staged changes; without any, and while data is copied, go back to the layout before.
 
+        Args:
+            force: Also end a rebalancing without the nodes that are down, in either of its steps.
         Raises:
             QuorumMissed, Unavailable: As ``commit``.
         """
-        state = self._members.state
-        if not state.staged and state.layout.step == COPYING:
-            await self._members.commits.take_back()
+        members = self._members
+        abandons = force or not members.state.staged
+        if members.state.staged:
+            members.revert()
+        if abandons and not members.state.layout.is_settled:
+            lost = members.absent() if force else ()
+            await abandon_rebalancing(members, self._buckets.copies(), lost, self._timeout_ms)
             await self._sync_layout()
-        else:
-            self._members.revert()
         return await self.plan()
 
     async def commit(self, version: int, *, force: bool, plan_name: str = "") -> dict[str, Any]:

@@ -11,8 +11,9 @@ nodes. The first node that has the reports takes the step, and gossip spreads it
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
+from itertools import product
 from typing import Final
 
 import numpy as np
@@ -24,7 +25,7 @@ from sadik.ids import NodeId, node_of
 from sadik.members.copies import in_order
 from sadik.members.layout import COPYING, STEP_NAMES, Layout, owners_of
 from sadik.members.membership import Membership
-from sadik.members.move_reports import CopiesChange, changes_of, incoming, waits_for
+from sadik.members.move_reports import CopiesChange, changes_of, incoming, missing_majority, waits_for
 from sadik.members.view import View
 from sadik.node.background import BackgroundWorker, WorkProgress
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
@@ -210,6 +211,47 @@ class MoveService(BackgroundWorker):
         down = [node for node in self._incomplete_nodes(layout) if node in self._members.view.down]
         return f"node {down[0]} is down, and does not have all of its data yet" if down else ""
 
+    def obstacle(self, layout: Layout, given_up: Collection[NodeId] = ()) -> str:
+        """Return why the nodes that are down keep a current or planned rebalancing from finishing, or ``""``.
+
+        Args:
+            given_up: These nodes will cease to be members, so nothing waits for their data.
+        """
+        members, before = self._members, layout.before
+        unlinked = {*layout.everybody} - {members.me, *members.linked()}
+        if before is None or not unlinked:
+            return ""
+        down, changes = members.absent() - {*given_up}, self._changes(layout)
+        if (reason := missing_majority(layout, down, changes)) or layout.step != COPYING:
+            return reason
+        receivers = self._incomplete_nodes(layout)
+        if stopped := sorted(unlinked.intersection(receivers)):
+            return f"data must be copied to nodes that are down: {', '.join(stopped)}"
+        for change, node in product(changes, receivers):
+            old, new = _replicas(layout, change, incoming(layout, change).get(node, ()))
+            for partition, nodes in old.items():
+                unknown = [replica for replica in nodes if replica in unlinked]
+                if (waited := sorted(down.intersection(nodes))) and self._may_miss_write(
+                    layout, change, node, unknown, nodes, new[partition]
+                ):
+                    return f"some writes may be only on nodes that are down: {', '.join(waited)}"
+        return ""
+
+    def _may_miss_write(
+        self, layout: Layout, change: CopiesChange, receiver: NodeId, *replicas: list[NodeId]
+    ) -> bool:
+        """Return True if a new replica may lack an acknowledged write of some bucket.
+
+        Args:
+            replicas: The old replicas that it has not synced with, all old ones, and all new ones.
+        """
+        kinds = [kind for kind in self._buckets.kinds() if kind.n == change.copies] or [BucketProperties()]
+        sites = [[layout.zones[node] for node in nodes] for nodes in replicas]
+        return any(
+            _may_hide_write(quorum_sizes_of(kind, None, len(sites[1])), layout.zones[receiver], *sites)
+            for kind in kinds
+        )
+
     def is_over(self) -> bool:
         """Whether the layout is settled, and all other members have completed their cleanup."""
         layout, reports = self._members.state.layout, self._members.reports
@@ -302,33 +344,27 @@ class MoveService(BackgroundWorker):
         await end(work)
 
     async def _fetch_all(self, layout: Layout) -> None:
-        before, me, present = layout.before, self._members.me, self._members.present()
-        assert before is not None, "data is only fetched from a layout before"
+        me, present = self._members.me, self._members.present()
         zones, names = layout.zones, self._members.view.site_names
         sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
         for change in self._changes(layout):
             if not (partitions := incoming(layout, change).get(me, ())):
                 continue
-            replicas, coming = owners_of(before, change.before), owners_of(layout, change.copies)
-            old = {one: [before.names[number] for number in replicas[one].tolist()] for one in partitions}
-            new = {one: [layout.names[number] for number in coming[one].tolist()] for one in partitions}
+            old, new = _replicas(layout, change, partitions)
             neighbours = selection.first_at_new_site(me, old, new, zones)
             for node in sorted({*neighbours.values()} & {*self._members.linked()}):
                 if not self._members.reports.is_whole(node, layout.mark):
                     self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
                     return
             known = await self._fetcher.bring(layout.mark, change.copies, old, sites, neighbours)
-            kinds = [one for one in self._buckets.kinds() if one.n == change.copies] or [BucketProperties()]
-            quorums = {quorum_sizes_of(one, None, replicas.shape[1]) for one in kinds}
             for partition, nodes in old.items():
                 # If all old replicas have left the cluster, their data is lost.
                 left = [node for node in nodes if node in present]
                 if not left:
                     self.on_loss()
                 unknown = [node for node in nodes if node not in known.get(partition, ())]
-                places = [[zones[it] for it in some] for some in (unknown, nodes, new[partition])]
-                if len(nodes) - len(unknown) < len(left) and any(
-                    _may_hide_write(one, zones[me], *places) for one in quorums
+                if len(nodes) - len(unknown) < len(left) and self._may_miss_write(
+                    layout, change, me, unknown, nodes, new[partition]
                 ):
                     old_ones = ", ".join(nodes)
                     why = f"partition {partition} has not yet been synced with enough of {old_ones}"
@@ -382,6 +418,18 @@ class MoveService(BackgroundWorker):
             self._cleaned_mark = layout.mark
             self._store(CLEANED_UP, layout.mark.to_bytes(8, "big"))
         return _REST_S
+
+
+def _replicas(
+    layout: Layout, change: CopiesChange, partitions: Sequence[int]
+) -> tuple[dict[int, list[NodeId]], dict[int, list[NodeId]]]:
+    """Return the old and the new replicas of some partitions."""
+    before = layout.before
+    assert before is not None, "data is only fetched from a layout before"
+    replicas, coming = owners_of(before, change.before), owners_of(layout, change.copies)
+    old = {row: [before.names[number] for number in replicas[row].tolist()] for row in partitions}
+    new = {row: [layout.names[number] for number in coming[row].tolist()] for row in partitions}
+    return old, new
 
 
 def _may_hide_write(sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]) -> bool:

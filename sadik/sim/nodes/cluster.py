@@ -299,7 +299,7 @@ class SimCluster:
         self.start()
         await self.wait_until(have_met, "the nodes meet", 60)
         await self.wait_until(lambda: first.node.members.present() >= {*names}, "all are members", 60)
-        if len(names) > 1:
+        if self.shape.nodes > 1:
             await self.act(first, lambda node: _join_all(node, self.shape))
         await self.wait_until(have_layout, "all have the layout", 60)
         # The other nodes have joined with all of their processes.

@@ -26,6 +26,9 @@ def test_layout_is_staged_planned_and_committed() -> None:
         assert plan["changes"] == [change]
         assert (await http.request("GET", "/v1/layout/plan")).json() == plan
         assert (await http.request("DELETE", "/v1/layout/stage")).json()["changes"] == []
+        assert (await http.request("DELETE", "/v1/layout/stage?force=1")).status == 200
+        for method, query in (("DELETE", "force=0"), ("DELETE", "force=1&x")):
+            assert (await http.request(method, f"/v1/layout/stage?{query}")).status == 400
         replacing = {"action": "replace", "node": "n1", "with": "n3"}
         await order(http, "/v1/layout/stage", replacing)
         layout = (await order(http, "/v1/layout/commit", {"version": plan["version"]})).json()
@@ -33,6 +36,7 @@ def test_layout_is_staged_planned_and_committed() -> None:
         assert http.cluster.orders == [
             ("stage", change),
             ("revert",),
+            ("revert", "force"),
             ("stage", replacing),
             ("commit", 2, False),
         ]

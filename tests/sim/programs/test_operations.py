@@ -6,7 +6,9 @@ import asyncio
 
 import pytest
 
+from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, Unavailable
+from sadik.members.layout import COPYING, SWITCHED
 from sadik.node.embedded import form_cluster
 from tests.sim.programs.clusters import KEYS, fill, lost, simulated
 
@@ -251,3 +253,104 @@ async def test_a_home_that_returns_has_the_writes_of_its_stand_in(world, nodes):
     began_s = world.now_s
     assert not await lost(a)
     assert world.now_s - began_s < 0.04
+
+
+def in_layout(node):
+    return "".join(member.name for member in node.list_members() if member.in_layout)
+
+
+@pytest.mark.parametrize("change", ["remove", "force", "add", "raise n"])
+@simulated
+async def test_a_change_that_would_copy_to_a_dead_node_is_refused(world, nodes, change):
+    a, *_ = await nodes.form("abcde")
+    await fill(a, w=3)
+    await nodes.open("f", a)
+    await asyncio.sleep(1)
+    world.crash(dead := "f" if change == "add" else "e")
+    await asyncio.sleep(1)
+    calls = {
+        "remove": lambda: a.remove_nodes("d", timeout_ms=1000),
+        "force": lambda: a.remove_nodes("d", force=True, timeout_ms=1000),
+        "add": lambda: a.add_nodes("f", timeout_ms=1000),
+        "raise n": lambda: a.set_properties(n=4, timeout_ms=1000),
+    }
+    with pytest.raises(Unavailable, match=f"^data must be copied to nodes that are down: {dead}; start"):
+        await calls[change]()
+    assert (in_layout(a), a.properties()["n"]) == ("abcde", 3)
+    await a.remove_nodes(dead)
+    await a.remove_nodes("d")
+    assert not await lost(a)
+
+
+@simulated
+async def test_a_dead_node_with_the_only_copy_of_writes_is_removed_only_by_force(world, nodes):
+    a, *_ = await nodes.form("abcd")
+    await a.set_properties(w=1)
+    world.crash("d")
+    await asyncio.sleep(1)
+    with pytest.raises(Unavailable, match=r"^some writes may be only on nodes that are down: d.*force=True"):
+        await a.remove_nodes("d", timeout_ms=1000)
+    assert in_layout(a) == "abcd"
+    await a.remove_nodes("d", force=True)
+
+
+async def crash_in_step(world, node, step, change, victims):
+    """Start a change, and kill some nodes as soon as its layout has reached a step at a node."""
+    changing = asyncio.ensure_future(change)
+    assert await until(lambda: node.members.state.layout.step == step, 10_000, 0.0001)
+    world.crash([*victims])
+    with pytest.raises(Unavailable, match=rf"has not finished.*down: {', '.join(victims)}; start"):
+        await changing
+
+
+@simulated
+async def test_removing_a_dead_node_reverts_the_rebalancing_that_waits_for_it(world, nodes):
+    a, b, *_ = await nodes.form("abcde")
+    await fill(a, w=3)
+    await crash_in_step(world, a, COPYING, a.remove_nodes("d", timeout_ms=3000), "e")
+    await b.remove_nodes("e")
+    assert in_layout(b) == "abcd"
+    assert not await lost(b)
+
+
+@pytest.mark.parametrize("step", [COPYING, SWITCHED], ids=["copying", "switched"])
+@pytest.mark.parametrize(("old", "new"), [("a", "de"), ("abcde", "f")], ids=["new nodes", "old nodes"])
+@simulated
+async def test_force_ends_a_rebalancing_whose_majority_is_lost(world, nodes, old, new, step):
+    a, *_ = await nodes.form(old)
+    await fill(a, w=len(old[:3]))
+    for name in new:
+        await nodes.open(name, a)
+    await crash_in_step(world, a, step, a.add_nodes(*new, timeout_ms=3000), "de")
+    with pytest.raises(Unavailable, match=r"down: d, e.*force=True"):
+        await a.remove_nodes("d", "e", timeout_ms=3000)
+    await a.remove_nodes("d", "e", force=True)
+    assert {*in_layout(a)}.isdisjoint("de")
+    assert not await lost(a)
+
+
+@simulated
+async def test_a_lost_node_that_a_revert_brings_back_leaves_with_the_next_change(world, nodes):
+    a, *_ = await nodes.form("abcde")
+    await fill(a, w=3)
+    world.crash("d")
+    await asyncio.sleep(1)
+    await crash_in_step(world, a, COPYING, a.remove_nodes("d", force=True, timeout_ms=3000), "e")
+    await a.remove_nodes("e", force=True)
+    assert in_layout(a) == "abc"
+    assert not await lost(a)
+
+
+@simulated
+async def test_seeds_that_have_all_lost_their_data_rejoin_the_other_members(world, nodes):
+    seeds = "127.0.0.1:7001", "127.0.0.1:7002"
+    a, b = await asyncio.gather(
+        *(nodes.open(name, *seeds, peer=peer) for name, peer in zip("ab", seeds, strict=True))
+    )
+    await form_cluster(a, b, c := await nodes.open("c", *seeds))
+    await fill(a, w=3)
+    world.crash([a, b])
+    await asyncio.sleep(20)
+    await world.restart([a, b])
+    await form_cluster(a, b, c)
+    assert not await lost(a)
