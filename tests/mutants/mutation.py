@@ -28,7 +28,7 @@ OPERATORS = {
     ast.BitOr: ("|", "&"),
     ast.BitAnd: ("&", "|"),
 }
-SILENT = ("log", "instruments", "_instruments", "sleep")
+SILENT = ("log", "_logger", "instruments", "_instruments", "sleep")
 """Calls on these names tell people something, or let others go first, and change nothing."""
 
 

@@ -28,8 +28,8 @@ PROTOCOLS = {
         "node/quorums/selection.py::LocalQuorums,local_quorums,nearest_quorums,sites_with_quorum,"
         "read_quorum,comparison_quorum node/coordinator/routing.py::ranks,_serving_by "
         "node/takeover/scopes.py::SiteScope",
-        "node/quorums/test_s*.py node/coordinator/test_routes.py",
-        "slow_links/test_failback.py slow_links/test_sites.py",
+        "node/quorums/test_witnesses.py node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
+        "slow_links/test_witness_choice.py slow_links/test_failback.py slow_links/test_sites.py",
     ),
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/stand_ins.py "
@@ -37,7 +37,7 @@ PROTOCOLS = {
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
         "node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
-        "slow_links/test_failback.py",
+        "slow_links/test_failback*.py",
     ),
     "contexts": Protocol(
         "node/coordinator/context*.py node/coordinator/request_batcher.py commands/context_batches.py",
@@ -47,7 +47,7 @@ PROTOCOLS = {
     ),
     "cold-reads": Protocol(
         "storage/cold_reads.py node/coordinator/prefetch.py",
-        "node/test_cold_reads.py",
+        "storage/test_cold_read_queue.py node/coordinator/test_prefetch.py node/test_cold_reads.py",
         "node/data/test_trees.py",
     ),
     "takeover": Protocol(
@@ -99,7 +99,7 @@ PROTOCOLS = {
     "sites": Protocol(
         "node/coordinator/routing.py node/coordinator/relays.py node/quorums/selection.py "
         "features/transactions/write_back.py node/keyspace/pauses.py",
-        "node/quorums/test_s*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
+        "node/quorums/test_*.py node/coordinator/test_routes.py node/replica/test_*.py members/test_view.py "
         "node/coordinator/test_policy_selector.py node/takeover/test_decisions.py",
         "commands/test_routing.py node/takeover/test_broken_links.py "
         "features/keyspace/test_flushing.py features/operations/test_bucket_changes.py "

@@ -26,6 +26,48 @@ async def test_the_puts_of_a_turn_are_one_write():
         assert counts == [64]
 
 
+@pytest.mark.parametrize(("count", "size", "expected"), [(1100, 1, [1024, 76]), (6, 300_000, [4, 2])])
+@in_virtual_time
+async def test_a_batch_is_limited_in_requests_and_bytes_and_a_barrier_waits_for_all(count, size, expected):
+    async with core_cluster(3) as cluster:
+        node, engine, counts = cluster.node("n1"), cluster.engines["n1"], []
+        write = engine.write_batch
+        engine.write_batch = lambda count, *rest: counts.append(count) or write(count, *rest)
+        puts = [asyncio.create_task(node.put(b"%d" % number, bytes(size))) for number in range(count)]
+        await asyncio.sleep(0)
+        assert await node.barrier.requests_ended(200)
+        assert counts == expected
+        assert all(await asyncio.gather(*puts))
+
+
+@in_virtual_time
+async def test_concurrent_gets_each_get_their_own_value_despite_a_silent_coordinator():
+    async with core_cluster(4) as cluster:
+        first, *_, entry = order = cluster.preference(b"k")
+        node, keys = cluster.node(entry), cluster.keys_of(order, 3)
+        for key in keys:
+            await node.put(key, key, w=3)
+        cluster.cut(first)
+        reads = await asyncio.gather(*(node.get(key, timeout_ms=400) for key in keys))
+        assert [read.values for read in reads] == [[key] for key in keys]
+
+
+@in_virtual_time
+async def test_a_put_that_an_older_node_refuses_as_misrouted_is_sent_again():
+    async with core_cluster(4) as cluster:
+        *primaries, entry = map(cluster.node, cluster.preference(b"k"))
+        entry.batches.may_forward_contexts = lambda: False
+        for node in primaries:
+            node.batches.layout_mark -= 1
+        put = asyncio.create_task(entry.put(b"k", b"v"))
+        await cluster.pass_s(0.02)
+        assert not put.done()
+        for node in primaries:
+            node.batches.layout_mark += 1
+        await put
+        assert (await entry.get(b"k")).values == [b"v"]
+
+
 @pytest.mark.parametrize("has_older_nodes", [False, True])
 @pytest.mark.parametrize("size", [1, 300_000])
 @in_virtual_time
