@@ -114,7 +114,8 @@ class Cluster:
 
     Attributes:
         stale: The number of stale reads, which the sessions count.
-        is_exact: A node has said that the bucket is exact. It stays so for good.
+        is_exact: The bucket is strongly consistent, according to the latest layout.
+        ttl_ms_min: The shortest default TTL that the bucket has had in any layout; 0 if it has had none.
         has_resolver: A node has said that the bucket has a resolver. Reads ask for its result from then on.
     Args:
         seeds: At least one address. Seeds are asked first, and again if no other node is reachable.
@@ -142,6 +143,7 @@ class Cluster:
         # The pool of each node of the layout, unless it is down or demoted.
         self._usable: list[Pool | None] = []
         self.is_exact = self.has_resolver = False
+        self.ttl_ms_min = 0
         self._surprised = asyncio.Event()
         self._requests = self._retries = self._unknown = self.stale = 0
         self._refreshes = self._refreshes_failed = 0
@@ -506,8 +508,9 @@ class Cluster:
         """
         if self._routes is not None and self._routes.cluster != routes.cluster:
             raise ProtocolError("it belongs to another cluster now")
-        self.is_exact |= routes.is_exact
+        self.is_exact = routes.is_exact
         self.has_resolver |= routes.has_resolver
+        self.ttl_ms_min = min(filter(None, (self.ttl_ms_min, routes.ttl_ms)), default=0)
         if self._routes is not None and routes.version < self._routes.version:
             return
         self._routes = routes

@@ -5,23 +5,34 @@ new as an earlier one exactly if its stamp is at least as high for every actor. 
 opaque. This module decodes one format, and accepts a context of any other format without a check.
 
 A flush removes all events up to its stamp, the *floor*, which contexts carry. A read may lack those events,
-but a read that does not know of the flush is stale. The floor also rises when the cluster forgets deletes. A
-read need not know of that.
+but a read that does not know of the flush is stale. The floor also rises when the cluster purges tombstones
+(``node/data/purges.py``). A read need not know of that.
 
-In two cases a context shrinks although nothing is missing. A single node forgets the entries of its earlier
-runs at once, so a session on one node does not compare. And a full context keeps only its newest entries, so
-a missing entry does not count if it is older than all of these.
+Nodes remove an expired record within seconds, long before the floor reaches it. So for a key with a TTL the
+session also compares values. A read may lack entries once all values under them have expired, unless it shows
+a value that the session has seen replaced, deleted or expired.
+
+In two more cases a context shrinks although nothing is missing. A single node forgets the entries of its
+earlier runs at once, so a session on one node does not compare. And a full context keeps only its newest
+entries, so a missing entry does not count if it is older than all of these.
 """
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from sadik.causality import context as format_
+from sadik.client.answers import Reply
 from sadik.errors import InvalidContext
+from sadik.ids import stamp_ms
+from sadik.kernels import versions
+
+DEFAULT_TTL: Final = 0
+"""Stands for the expiry time of a value that was written with the bucket's default TTL."""
 
 
 class Seen(NamedTuple):
@@ -29,10 +40,15 @@ class Seen(NamedTuple):
 
     Attributes:
         entries, floor: The latest stamp of each actor, never mutated; and the latest flush's stamp, or 0.
+        values: The live values under the entries, each as its time of writing and its expiry time, in Unix
+            milliseconds. The expiry time may be infinite, or DEFAULT_TTL.
+        has_ttl: Whether the key has had a TTL.
     """
 
     entries: Mapping[int, int]
     floor: int = 0
+    values: tuple[tuple[int, float], ...] = ()
+    has_ttl: bool = False
 
 
 NOTHING: Final = Seen({})
@@ -66,25 +82,30 @@ class Contexts:
         known = self._known.get(key)
         return NOTHING if known is None else known.seen
 
-    def on_read(self, key: bytes, context: bytes) -> None:
-        """Keep the context of a read, unless the session has seen more by now."""
-        if covers(context, self.seen(key)):
-            self._keep(key, context, seen_by(context))
+    def on_read(self, key: bytes, reply: Reply, before: Seen) -> None:
+        """Keep the result of a read that is not stale, unless the session has seen more by now.
 
-    def on_write(self, key: bytes, context: bytes | None) -> None:
-        """Keep the context of a write. None is ignored: it means that unseen siblings remain."""
-        if context is None:
-            return
-        before, new = self.seen(key), seen_by(context)
-        entries = dict(before.entries)
-        for actor, stamp in new.entries.items():
-            entries[actor] = max(entries.get(actor, 0), stamp)
-        newest = sorted(entries.items(), key=lambda entry: entry[1])[-format_.ENTRIES_MAX :]
-        self._keep(key, context, Seen(dict(newest), max(before.floor, new.floor)))
+        Args:
+            before: The result of ``seen`` when the read began.
+        """
+        known, new = self.seen(key), seen_in(reply)
+        missing = _missing(new, known)
+        if known is before or not (missing or _lacks_flush(new, known)):
+            # The entries of expired values stay, because a stale replica may still have what they replaced.
+            kept = Seen(missing, has_ttl=known.has_ttl)
+            self._keep(key, reply.context, _merged(kept, new))
 
-    def replace(self, key: bytes, context: bytes) -> None:
-        """Replace all that the session has seen of ``key`` by ``context``."""
-        self._keep(key, context, seen_by(context))
+    def on_write(self, key: bytes, written: Seen, context: bytes) -> None:
+        """Keep the context of a write, and add ``written`` to what the session has seen."""
+        known = self.seen(key)
+        # The write has replaced all values, except those under entries that its context lacks.
+        newest_ms = stamp_ms(max(_missing(written, known).values(), default=0))
+        values = tuple([value for value in known.values if value[0] <= newest_ms])
+        self._keep(key, context, _merged(Seen(known.entries, known.floor, values, known.has_ttl), written))
+
+    def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
+        """Replace all that the session has seen of ``key``."""
+        self._keep(key, context, seen)
 
     def forget(self, key: bytes | None = None) -> None:
         """Forget the context of ``key``, or of all keys for None."""
@@ -103,17 +124,96 @@ class Contexts:
 def covers(context: bytes, seen: Seen) -> bool:
     """Whether ``context`` includes all writes of ``seen``."""
     known = _parse(context)
-    if known is None or known == seen or seen is NOTHING:
-        return True
-    entries, floor = known
+    return known is None or not (_missing(known, seen) or _lacks_flush(known, seen))
+
+
+def stale_until_ms(reply: Reply, seen: Seen, default_ttl_ms: int) -> float:
+    """Return the nodes' time from which expiry explains all that a read lacks of ``seen``.
+
+    It is 0 if the read is not stale, and infinite if it is stale at any time.
+    """
+    if covers(reply.context, seen):
+        return 0
+    shown = seen_in(reply)
+    if not seen.has_ttl or _lacks_flush(shown, seen) or _shows_removed_value(shown, seen):
+        return math.inf
+    newest_ms, times = stamp_ms(max(_missing(shown, seen).values())), dict(shown.values)
+    return max(
+        [
+            written_ms + default_ttl_ms if expiry_ms == DEFAULT_TTL else expiry_ms
+            for written_ms, expiry_ms in seen.values
+            if written_ms <= newest_ms and (written_ms not in times or written_ms == newest_ms)
+        ],
+        default=0,
+    )
+
+
+def _missing(shown: Seen, seen: Seen) -> dict[int, int]:
+    """Return the entries of ``seen`` that an answer lacks, unless a flush or a purge explains that."""
+    entries = shown.entries
+    if entries == seen.entries:
+        return {}
     # A full context may have left out the oldest.
     oldest = min(entries.values()) if len(entries) >= format_.ENTRIES_MAX else 0
-    if not format_.is_flush(seen.floor):
-        floor = max(floor, seen.floor)
-    return floor >= seen.floor and all(
-        entries.get(actor, 0) >= stamp or stamp <= floor or (actor not in entries and stamp < oldest)
+    return {
+        actor: stamp
         for actor, stamp in seen.entries.items()
+        if stamp > max(entries.get(actor, 0), shown.floor) and (actor in entries or stamp >= oldest)
+    }
+
+
+def _lacks_flush(shown: Seen, seen: Seen) -> bool:
+    return shown.floor < seen.floor and format_.is_flush(seen.floor)
+
+
+def _shows_removed_value(shown: Seen, seen: Seen) -> bool:
+    """Return True if a read has a value that ``seen`` covers, but does not count as live."""
+    unseen = [
+        (stamp_ms(seen.entries.get(actor, 0)), stamp_ms(stamp))
+        for actor, stamp in shown.entries.items()
+        if stamp > seen.entries.get(actor, 0)
+    ]
+    return any(
+        not any(after_ms < written_ms <= last_ms or written_ms == last_ms for after_ms, last_ms in unseen)
+        for written_ms in dict(shown.values).keys() - dict(seen.values).keys()
     )
+
+
+def _merged(before: Seen, new: Seen) -> Seen:
+    entries = dict(before.entries)
+    for actor, stamp in new.entries.items():
+        entries[actor] = max(entries.get(actor, 0), stamp)
+    if len(entries) > format_.ENTRIES_MAX:
+        entries = dict(sorted(entries.items(), key=lambda entry: entry[1])[-format_.ENTRIES_MAX :])
+    values = (*before.values, *new.values)[-versions.SIBLINGS_MAX :]
+    return Seen(entries, max(before.floor, new.floor), values, before.has_ttl or new.has_ttl)
+
+
+def seen_in(reply: Reply) -> Seen:
+    """The writes that a read shows."""
+    values = [(one.stamp_ms, one.expires_at_ms or math.inf) for one in reply.siblings]
+    return _with_values(seen_by(reply.context), values)
+
+
+def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
+    """The writes that a key has after a write that returned ``context``."""
+    seen = seen_by(context)
+    if is_delete or not seen.entries:
+        return _with_values(seen, [])
+    stamp, actor = max([(stamp, actor) for actor, stamp in seen.entries.items()])
+    if ttl_ms is not None:
+        return _with_values(seen, [(stamp_ms(stamp), stamp_ms(stamp) + ttl_ms)])
+    return _with_values(seen, [(stamp_ms(stamp), DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
+
+
+def _with_values(seen: Seen, values: list[tuple[int, float]]) -> Seen:
+    has_ttl = any(expiry_ms < math.inf for _, expiry_ms in values) or any(map(_is_ephemeral, seen.entries))
+    return Seen(seen.entries, seen.floor, tuple(values), has_ttl)
+
+
+def _is_ephemeral(actor: int) -> bool:
+    """Return True for an actor whose writes leave no tombstone when they expire."""
+    return actor == versions.ephemeral(actor)
 
 
 def seen_by(context: bytes) -> Seen:

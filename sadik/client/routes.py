@@ -50,6 +50,7 @@ class _Document(msgspec.Struct):
     site: str = ""
     local: bool = False
     tag: str = ""
+    ttl_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,7 @@ class Routes:
         site: The site of the node that sent the layout; empty if there is only one.
         is_local: The bucket's requests must stay in their client's site.
         tag: With it, a node sends the layout only if that has changed; empty before version 0.6.0.
+        ttl_ms: The bucket's default TTL; None without one, and before version 0.7.0.
     """
 
     __slots__ = (
@@ -104,6 +106,7 @@ class Routes:
         "preferred",
         "site",
         "tag",
+        "ttl_ms",
         "version",
     )
 
@@ -148,6 +151,7 @@ class Routes:
         self.node_count = len({node_of(place.node) for place in places})
         self.preferred: list[list[int]] = []
         self.site, self.is_local, self.tag = "", False, ""
+        self.ttl_ms: int | None = None
         self._width = width
         self._assignment = assignment
         self._shift = 65 - partitions.bit_length()
@@ -198,7 +202,7 @@ class Routes:
             hash_label=found.hash,
         )
         routes.preferred, routes.site, routes.is_local = found.preferred, found.site, found.local
-        routes.tag = found.tag
+        routes.tag, routes.ttl_ms = found.tag, found.ttl_ms
         return routes
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:

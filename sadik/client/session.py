@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Literal, TypeAlias, TypeVar, get_args
 
@@ -23,7 +24,7 @@ from sadik.arguments import as_bytes, by_key, several
 from sadik.causality.context import decode_hint
 from sadik.client.answers import MAYBE_APPLIED, Key, ManyFailed, Reply, StaleRead, read_reply, write_reply
 from sadik.client.cluster import Cluster, Operation
-from sadik.client.contexts import Contexts, Seen, covers
+from sadik.client.contexts import Contexts, Seen, seen_after, seen_in, stale_until_ms
 from sadik.client.lists import List, Queue
 from sadik.client.replies import encode
 from sadik.client.types import Counter, Map, Set, SortedSet
@@ -37,6 +38,7 @@ _Answer = TypeVar("_Answer")
 _PAUSES: Final = Backoff(20, 500)
 _STALE_READS_MAX: Final = 2
 """After this many stale reads of a key the layout is refreshed: the bucket may have become exact."""
+_STALE: Final = "the cluster shows less of this key than this session has seen before"
 _OPTION_MAX: Final = 1 << 48
 
 Quorum: TypeAlias = int | Literal["local", "each"]
@@ -108,8 +110,14 @@ class Session:
         reads = 0
         while True:
             await self._cluster.run([operations[number] for number in left], until)
+            now_ms = None
             for number in left:
-                judged = self._read_result(operations[number], floors[number])
+                judged, until_ms = self._read_result(operations[number], floors[number])
+                if now_ms is None and 0 < until_ms < math.inf:
+                    now_ms = await self._cluster_time_ms(operations[number], until)
+                if isinstance(judged, Reply) and until_ms > (now_ms or 0):
+                    self._cluster.stale += 1
+                    judged = StaleRead(_STALE, judged)
                 # A stale answer is more useful than the failure of the next node.
                 if isinstance(judged, (Reply, StaleRead)) or not isinstance(found[number], StaleRead):
                     found[number] = judged
@@ -129,11 +137,22 @@ class Session:
             if loop.time() + pause_s >= until or not self._cluster.is_open:
                 break
             await asyncio.sleep(pause_s)
-        for name, one, operation in zip(names, found, operations, strict=True):
-            if isinstance(one, Reply):
-                keep = self._contexts.on_read if self._checks_staleness(operation) else self._contexts.replace
-                keep(name, one.context)
+        for name, one, operation, floor in zip(names, found, operations, floors, strict=True):
+            if isinstance(one, Reply) and self._checks_staleness(operation):
+                self._contexts.on_read(name, one, floor)
+            elif isinstance(one, Reply):
+                self._contexts.replace(name, seen_in(one), one.context)
         return dict(zip(keys, found, strict=True))
+
+    async def _cluster_time_ms(self, read: Operation, until: float) -> int:
+        """Ask a replica of a key for its time, because the client's clock may be wrong. 0 if that fails."""
+        operation = Operation(read.digest, encode([b"TIME"]), writes=False, key=read.key)
+        if self._cluster.is_open:
+            await self._cluster.run([operation], until)
+        match operation.reply:
+            case [bytes(seconds), bytes(microseconds)] if (seconds + microseconds).isdigit():
+                return int(seconds or 0) * 1000 + int(microseconds or 0) // 1000
+        return 0
 
     def _read_operation(self, name: bytes, extra: Sequence[bytes], *, may_be_old: bool) -> Operation:
         # Nodes of earlier versions refuse RESOLVE, and no bucket of theirs has a resolver.
@@ -147,18 +166,17 @@ class Session:
         is_exact = self._cluster.is_exact and not operation.may_be_old
         return self._monotonic and not self._cluster.alone and not is_exact
 
-    def _read_result(self, operation: Operation, floor: Seen) -> Reply | SadikError:
-        """The reply or the error of a read; ``StaleRead`` if the reply lacks writes of ``floor``."""
+    def _read_result(self, operation: Operation, floor: Seen) -> tuple[Reply | SadikError, float]:
+        """Return the reply or the error of a read, and the nodes' time until which the reply is stale."""
         if operation.failure is not None:
-            return operation.failure
+            return operation.failure, 0
         try:
             reply = read_reply(operation.reply)
         except ProtocolError as error:
-            return error
-        if self._checks_staleness(operation) and not covers(reply.context, floor):
-            self._cluster.stale += 1
-            return StaleRead("the cluster shows less of this key than this session has seen before", reply)
-        return reply
+            return error, 0
+        if not self._checks_staleness(operation):
+            return reply, 0
+        return reply, stale_until_ms(reply, floor, self._cluster.ttl_ms_min)
 
     # Writes.
 
@@ -326,8 +344,8 @@ class Session:
             cancelled.add_note(f"the write {MAYBE_APPLIED}; timeout_ms ends a call with an error that tells")
             raise
         found: dict[Key, bytes | SadikError | None] = {}
-        for key, name, operation in zip(payloads, names, operations, strict=True):
-            found[key] = self._write_result(name, operation)
+        for key, operation in zip(payloads, operations, strict=True):
+            found[key] = self._write_result(operation, payloads[key] is None, options.get("TTL_MS"))
         return found
 
     def _write_operation(
@@ -347,17 +365,16 @@ class Session:
             address, encode([*arguments, *extra]), writes=True, hint=hint, key=name, options=extra
         )
 
-    def _write_result(self, name: bytes, operation: Operation) -> bytes | SadikError | None:
+    def _write_result(self, operation: Operation, is_delete: bool, ttl_ms: Any) -> bytes | SadikError | None:
         if operation.failure is not None:
             return operation.failure
         try:
             context = write_reply(operation.reply)
         except ProtocolError as error:
             return error
-        if self._checks_staleness(operation):
-            self._contexts.on_write(name, context)
-        elif context is not None:
-            self._contexts.replace(name, context)
+        if context is not None:
+            keep = self._contexts.on_write if self._checks_staleness(operation) else self._contexts.replace
+            keep(operation.key, seen_after(context, is_delete=is_delete, ttl_ms=ttl_ms), context)
         return context
 
     # Values with a type.

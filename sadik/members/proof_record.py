@@ -55,6 +55,7 @@ class GossipedProofs(Packed, frozen=True):
     forgotten: Proof
     partial: Proof = NO_PROOF
     purged_with: dict[Unsigned, Proof] = field(default_factory=dict)
+    horizon: Unsigned = 0
 
     def __post_init__(self) -> None:
         if self.recorded < self.forgotten:
@@ -67,6 +68,8 @@ class _StoredProofs(Packed, frozen=True):
     lost_ms: Unsigned
     partial: Proof = NO_PROOF
     purged_with: dict[Unsigned, Proof] = field(default_factory=dict)
+    horizon: Unsigned = 0
+    is_alone: bool = False
 
 
 class ProofRecord:
@@ -83,6 +86,9 @@ class ProofRecord:
         partial: The last partial proof that this directory has stored.
         purged_with: By directory, the last partial proof with it by which some member purges. A later proof
             of all members removes the entry.
+        horizon: Some member has purged below this timestamp without a proof: by age, or as a single node.
+        is_alone: This node is the only replica of its keys, and purges at once. The flag is stored, so that
+            ``horizon`` is raised even if the node crashes while others join it.
         lost_ms: The last time at which this node may have lost data; 0 for never.
         accepts_old_copy: The operator wants this directory in the cluster even if it is an old copy.
     Raises:
@@ -105,6 +111,7 @@ class ProofRecord:
         self.recorded = self._saved.recorded if stored or is_founder else None
         self.forgotten = self._saved.forgotten
         self.lost_ms = self._saved.lost_ms
+        self.horizon, self.is_alone = self._saved.horizon, self._saved.is_alone
         carried = Proof((self.recorded or NO_PROOF).stamp - _PARTIAL_BASE, 0)
         self.partial, self.purged_with = max(self._saved.partial, carried), self._saved.purged_with
         self.accepts_old_copy = self._has_heard = False
@@ -128,7 +135,7 @@ class ProofRecord:
     def told(self) -> GossipedProofs | None:
         if self.recorded is None:
             return None
-        return GossipedProofs(self.recorded, self.forgotten, self.partial, self.purged_with)
+        return GossipedProofs(self.recorded, self.forgotten, self.partial, self.purged_with, self.horizon)
 
     def hear(self, told: GossipedProofs) -> bool:
         """Learn the proofs of a member. Returns False if they show that this directory is an old copy."""
@@ -141,7 +148,19 @@ class ProofRecord:
             return False
         self.forgotten, self._has_heard = max(self.forgotten, told.forgotten), True
         self._merge(told.purged_with)
+        self.raise_horizon(told.horizon)
         return True
+
+    def raise_horizon(self, stamp: int) -> None:
+        """Note a purge without a proof, unless a proof covers it. The next ``save`` stores it."""
+        if stamp > max(self.horizon, self.forgotten.stamp):
+            self.horizon = stamp
+
+    def note_alone(self, is_alone: bool, written: int) -> None:
+        """Note whether this node holds its keys alone. All its writes are below the timestamp ``written``."""
+        if self.is_alone and not is_alone:
+            self.raise_horizon(written)
+        self.is_alone = is_alone
 
     def is_old_copy(self, directory: int, told: GossipedProofs) -> bool:
         """Return True if another member's directory lacks a proof in which it took part."""
@@ -183,7 +202,15 @@ class ProofRecord:
         recorded = self.recorded
         if recorded is not None and self.partial.number > recorded.number:
             recorded = Proof(recorded.number, _PARTIAL_BASE + self.partial.number)
-        now = _StoredProofs(recorded, self.forgotten, self.lost_ms, self.partial, self.purged_with)
+        now = _StoredProofs(
+            recorded,
+            self.forgotten,
+            self.lost_ms,
+            self.partial,
+            self.purged_with,
+            self.horizon,
+            self.is_alone,
+        )
         if now != self._saved:
             self._store(PROOFS, encode(now))
             self._saved = now

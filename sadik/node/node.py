@@ -41,6 +41,7 @@ from sadik.node.coordinator.readiness import Readiness
 from sadik.node.coordinator.request_batcher import RequestBatcher
 from sadik.node.coordinator.routing import Routing
 from sadik.node.coordinator.waking import Waking
+from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.data.trees import Trees
 from sadik.node.directory import DataDirectory, open_directory
@@ -231,7 +232,8 @@ class Node:
         self.routing = Routing(
             lambda: batches.routes, self.buckets, lambda bucket, key: batches.protocol.leader(bucket, key)
         )
-        self.contexts = Contexts(batches, store, key, members)
+        self.purges = Purges(store, members.proofs)
+        self.contexts = Contexts(batches, store, key, members, self.purges)
         self.readiness = Readiness(batches, self.buckets)
         self.waking = Waking(config.peers, batches, peers)
         self._forwards = ForwardService(batches, peers, self.waking, self.instruments)
@@ -385,7 +387,7 @@ class Node:
             barrier=self.barrier,
             has_cleared=self.collector.has_cleared,
             sync=self.sync_all,
-            purged=lambda: dict(sorted(pair for hook in self._retentions for pair in hook.purged().items())),
+            purges=self.purges,
             make_partial=partial(PartialProofs, *records, pace),
         )
         margin_ms = self.config.limits.clock_offset_max_ms + self.store.backdating.reach_ms
@@ -449,6 +451,7 @@ class Node:
 
     def add_retention(self, retention: Retention) -> None:
         self._retentions.append(retention)
+        self.purges.retentions.append(retention.purged)
 
     def add_workers(self, *workers: BackgroundWorker) -> None:
         """Run background workers from ``start`` to ``close``."""
@@ -627,7 +630,10 @@ class Node:
         is_over = self.moves.is_over()
         up = (*view.up, is_over)
         seen = self._horizon.look(up, self.clock.wall_ms(), self.exchange.whole_rounds, waiting=waiting)
-        self.store.horizon = _HORIZON_ALONE if view.holds_alone and is_over else seen
+        is_alone, proofs = view.holds_alone and is_over, self.members.proofs
+        proofs.note_alone(is_alone, self.store.bound.written)
+        proofs.raise_horizon(self._horizon.rounded_up)
+        self.store.horizon = _HORIZON_ALONE if is_alone else seen
 
     def _retire(self, space: int, n: int | str) -> None:
         """Retire the former space of a flushed bucket with ``n`` copies."""

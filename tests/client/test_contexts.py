@@ -2,10 +2,24 @@
 
 from __future__ import annotations
 
+from math import inf
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sadik.client.contexts import NOTHING, Contexts, Seen, covers, seen_by
+from sadik.client import Reply, Sibling
+from sadik.client.contexts import (
+    NOTHING,
+    Contexts,
+    Seen,
+    covers,
+    seen_after,
+    seen_by,
+    seen_in,
+    stale_until_ms,
+)
+from sadik.ids import stamp_at
 from sadik.kernels.reference import versions
 from tests.client.fake_nodes import context_of
 
@@ -15,6 +29,14 @@ entries = st.dictionaries(st.integers(1, 6), st.integers(1, 9), max_size=5)
 
 def made(seen: dict[int, int]) -> bytes:
     return context_of(KEY, *sorted(seen.items()))
+
+
+def read(contexts: Contexts, key: bytes, context: bytes) -> None:
+    contexts.on_read(key, Reply((), context), NOTHING)
+
+
+def write(contexts: Contexts, key: bytes, context: bytes) -> None:
+    contexts.on_write(key, seen_by(context), context)
 
 
 @given(entries, entries)
@@ -57,9 +79,9 @@ def test_flushed_events_are_missed_by_nobody():
 def test_who_has_not_heard_of_a_flush_is_behind():
     """What it still shows is what others have seen gone."""
     contexts = Contexts(10)
-    contexts.on_read(KEY, context_of(KEY, floor=7))
+    read(contexts, KEY, context_of(KEY, floor=7))
     assert covers(context_of(KEY, (1, 5)), contexts.seen(KEY)) is False
-    contexts.on_write(KEY, context_of(KEY, (1, 9)))
+    write(contexts, KEY, context_of(KEY, (1, 9)))
     assert contexts.seen(KEY) == Seen({1: 9}, 7)
 
 
@@ -75,34 +97,26 @@ def test_full_context_may_lack_the_oldest_only():
 def test_write_adds_its_own_event_to_what_was_seen():
     """Read your writes: the next read must reach the new context, and what was read before."""
     contexts = Contexts(10)
-    contexts.on_read(KEY, made({1: 5, 2: 3}))
-    contexts.on_write(KEY, made({1: 9}))
+    read(contexts, KEY, made({1: 5, 2: 3}))
+    write(contexts, KEY, made({1: 9}))
     assert contexts.context(KEY) == made({1: 9})
     assert contexts.seen(KEY).entries == {1: 9, 2: 3}
-
-
-def test_write_that_left_siblings_adds_nothing():
-    """Its answer names no context; what the session hands back still covers what it has read."""
-    contexts = Contexts(10)
-    contexts.on_read(KEY, made({1: 5}))
-    contexts.on_write(KEY, None)
-    assert contexts.context(KEY) == made({1: 5})
 
 
 def test_older_answer_does_not_take_anything_back():
     """Two reads of one session may overtake each other."""
     contexts = Contexts(10)
-    contexts.on_read(KEY, made({1: 5}))
-    contexts.on_read(KEY, made({1: 4}))
+    read(contexts, KEY, made({1: 5}))
+    read(contexts, KEY, made({1: 4}))
     assert contexts.context(KEY) == made({1: 5})
 
 
 def test_replaced_and_forgotten_keys_start_anew():
     """Where a session does not compare, or is told not to."""
     contexts = Contexts(10)
-    contexts.on_read(KEY, made({1: 5}))
-    contexts.on_read(b"other", made({1: 5}))
-    contexts.replace(KEY, made({2: 1}))
+    read(contexts, KEY, made({1: 5}))
+    read(contexts, b"other", made({1: 5}))
+    contexts.replace(KEY, Seen({2: 1}), made({2: 1}))
     assert contexts.seen(KEY).entries == {2: 1}
     contexts.forget(KEY)
     contexts.forget(b"never seen")
@@ -115,9 +129,9 @@ def test_memory_is_bounded_and_keeps_what_is_used():
     """At the limit the key goes that was not used for the longest."""
     contexts = Contexts(3)
     for number in range(3):
-        contexts.on_read(b"%d" % number, made({1: 1}))
+        read(contexts, b"%d" % number, made({1: 1}))
     assert contexts.context(b"0")
-    contexts.on_read(b"3", made({1: 1}))
+    read(contexts, b"3", made({1: 1}))
     assert [bool(contexts.context(b"%d" % number)) for number in range(4)] == [True, False, True, True]
 
 
@@ -125,5 +139,70 @@ def test_what_was_seen_of_one_key_is_bounded():
     """Runs of nodes come and go; the newest 64 are compared."""
     contexts = Contexts(3)
     for actor in range(1, 200):
-        contexts.on_write(KEY, made({actor: actor}))
+        write(contexts, KEY, made({actor: actor}))
     assert contexts.seen(KEY).entries == {actor: actor for actor in range(136, 200)}
+
+
+A, B, REGULAR = versions.ephemeral(1), versions.ephemeral(2), 3
+
+
+def reply(seen_ms: dict[int, int], *values: tuple[int, int | None], floor: int = 0) -> Reply:
+    """A read with entries in milliseconds, and the times at which its values were written and expire."""
+    context = context_of(KEY, *sorted((actor, stamp_at(ms)) for actor, ms in seen_ms.items()), floor=floor)
+    return Reply(tuple(Sibling(b"v", *times) for times in values), context)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "until_ms"),
+    [
+        pytest.param(reply({A: 10}, (10, 90)), reply({}), 90, id="missing until it expires"),
+        pytest.param(reply({A: 10}, (10, 90)), reply({B: 95}, (95, None)), 90, id="written anew"),
+        pytest.param(reply({A: 10}, (10, 90)), reply({B: 5}, (5, None)), 90, id="older concurrent value"),
+        pytest.param(reply({A: 10}, (10, 90)), reply({B: 7}, (7, 99), (5, 99)), 90, id="unseen siblings"),
+        pytest.param(reply({A: 10}, (10, 90)), reply({A: 5}, (5, 80)), inf, id="replaced value"),
+        pytest.param(
+            reply({A: 9, B: 10}, (10, 90), (9, 70)), reply({B: 10}, (10, 90)), 70, id="lost sibling"
+        ),
+        pytest.param(reply({A: 10}), reply({}), 0, id="tombstone"),
+        pytest.param(reply({A: 5, B: 10}), reply({A: 5}, (5, 90)), inf, id="deleted value"),
+        pytest.param(reply({A: 5, B: 9}), reply({A: 12}, (12, 99), (5, 90)), inf, id="deleted sibling"),
+        pytest.param(reply({A: 5, B: 10}, (10, 90)), reply({B: 10}, (10, 90)), 0, id="entry without value"),
+        pytest.param(reply({A: 5, B: 9}, (5, 90)), reply({A: 5}, (5, 90)), 0, id="later sibling has gone"),
+        pytest.param(reply({A: 5, B: 5}, (5, 90)), reply({A: 5}, (5, 80)), 90, id="same millisecond"),
+        pytest.param(reply({A: 5, REGULAR: 10}, (10, None)), reply({}), inf, id="permanent value"),
+        pytest.param(reply({REGULAR: 10}), reply({}), inf, id="tombstone of a permanent value"),
+        pytest.param(reply({REGULAR: 10}, (10, 90)), reply({}), 90, id="counter"),
+        pytest.param(reply({A: 10}, floor=7), reply({}), inf, id="flush"),
+    ],
+)
+def test_expiry_explains_only_the_absence_of_expired_values(earlier, later, until_ms):
+    assert stale_until_ms(later, seen_in(earlier), 0) == until_ms
+
+
+@pytest.mark.parametrize(
+    ("actor", "is_delete", "ttl_ms", "until_ms"),
+    [(A, False, 30, 40), (A, False, None, 510), (REGULAR, False, None, inf), (A, True, None, 0)],
+)
+def test_a_written_value_expires_by_its_own_ttl_or_the_buckets(actor, is_delete, ttl_ms, until_ms):
+    written = seen_after(reply({B: 5, actor: 10}).context, is_delete=is_delete, ttl_ms=ttl_ms)
+    assert stale_until_ms(reply({}), written, 500) == until_ms
+
+
+def test_a_session_recognises_stale_reads_after_it_has_accepted_an_expiry():
+    contexts = Contexts(10)
+    for one in (reply({A: 10}, (10, 90)), reply({})):
+        contexts.on_read(KEY, one, contexts.seen(KEY))
+    assert (contexts.context(KEY), stale_until_ms(reply({}), contexts.seen(KEY), 0)) == (b"", 0)
+    assert stale_until_ms(reply({A: 5}, (5, None)), contexts.seen(KEY), 0) == inf
+    for ms, is_delete in ((100, False), (110, True)):
+        context = reply({REGULAR: ms}).context
+        contexts.on_write(KEY, seen_after(context, is_delete=is_delete, ttl_ms=None), context)
+    assert stale_until_ms(reply({REGULAR: 110}), contexts.seen(KEY), 0) == 0
+    assert stale_until_ms(reply({REGULAR: 100}, (100, None)), contexts.seen(KEY), 0) == inf
+
+
+def test_a_write_keeps_the_values_that_its_context_does_not_cover():
+    contexts, context = Contexts(10), reply({B: 20}).context
+    contexts.on_read(KEY, reply({A: 10}, (10, 90)), NOTHING)
+    contexts.on_write(KEY, seen_after(context, is_delete=False, ttl_ms=500), context)
+    assert stale_until_ms(reply({B: 20}, (20, 520)), contexts.seen(KEY), 0) == 90

@@ -123,6 +123,7 @@ class StatusDocuments:
             **({} if self._node.buckets.hasher is None else {"hash": self._node.identity.hash_label}),
             **({"consistent": True} if properties.consistent else {}),
             **({"resolver": properties.resolver} if properties.resolver else {}),
+            **({} if properties.ttl_ms is None else {"ttl_ms": properties.ttl_ms}),
         }
 
     def expiring(self, bucket: bytes) -> int:

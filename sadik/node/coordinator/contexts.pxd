@@ -3,12 +3,14 @@ cimport cython
 from sadik.causality.context cimport decode_whole, seal_context
 from sadik.node.buckets.facts cimport Bucket
 from sadik.node.data.batch_store cimport BatchStore
+from sadik.node.data.purges cimport Purges
 from sadik.node.data.records cimport Record
 
 
 cdef class Contexts:
     cdef BatchStore _store
-    cdef object _batches, _key, _members, _proofs, _hint
+    cdef Purges _purges
+    cdef object _batches, _key, _members, _hint
 
     cpdef bytes encode(self, Record record, entries=*)
     cpdef bytes seal(self, Bucket bucket, name, digest, floor, entries)

@@ -15,6 +15,7 @@ from sadik.node.buckets.facts import Bucket
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.routing import node_hint
 from sadik.node.data.census import marked_foreign
+from sadik.node.data.purges import Purges
 from sadik.node.data.records import Record, require_values
 from sadik.node.data.store import Store
 
@@ -26,9 +27,11 @@ class Contexts:
         key: Authenticates the contexts of this cluster.
     """
 
-    def __init__(self, batches: Batches, store: Store, key: bytes, members: Membership) -> None:
+    def __init__(
+        self, batches: Batches, store: Store, key: bytes, members: Membership, purges: Purges
+    ) -> None:
         self._batches, self._store, self._key, self._members = batches, store, key, members
-        self._proofs, self._hint = members.proofs, node_hint(batches.node)
+        self._purges, self._hint = purges, node_hint(batches.node)
 
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
         """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
@@ -42,9 +45,7 @@ class Contexts:
         if self._batches.is_alone or bucket.is_exact:
             return seal_context(entries, digest, self._key, None, floor)
         # Otherwise a session would take a read for stale once the tombstones that it has seen are purged.
-        proofs, census = self._proofs, self._store.census
-        may_be_later = proofs.purged_with and not (census is not None and census.has(digest, name))
-        purged = proofs.purged_here if may_be_later else proofs.forgotten.stamp
+        purged = self._purges.of_key(bucket, name, digest, entries)
         return seal_context(entries, digest, self._key, self._hint, max(floor, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:

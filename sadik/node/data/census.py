@@ -26,11 +26,12 @@ class Census:
     Attributes:
         last: The digest that the scan has reached.
         proven: Like ``Store.proven``, but among the connected members.
+        purged_before: The partial proofs of earlier censuses have purged tombstones below this timestamp.
     """
 
     def __init__(self) -> None:
         self.last = b""
-        self.proven = 0
+        self.proven = self.purged_before = 0
         self._page_ends: list[bytes] = []
         self._pages: list[bytes] = []
         self._pinned: set[bytes] = set()

@@ -72,6 +72,11 @@ class StampBound:
         )
         self.stamp = self.at_start
 
+    @property
+    def written(self) -> int:
+        """A timestamp above all writes of all runs, which is tighter than the bound; 0 without writes."""
+        return min(self.stamp, max(self.at_start, self._hybrid.last + 1))
+
     def cover(self, stamp: int) -> None:
         """Raise the stored bound above ``stamp`` if necessary.
 

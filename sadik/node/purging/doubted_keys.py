@@ -26,7 +26,8 @@ async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofPartici
     Call this after a comparison with all nodes, which has rewritten every key that another replica has.
     """
     engine = store.engine
-    if not (proofs.purged_here or participant.purged()):
+    purged = max(proofs.purged_here, proofs.horizon)
+    if not (purged or participant.purges.evicted()):
         engine.accept_loss()
         return
     doubted: list[bytes] = []
@@ -36,7 +37,7 @@ async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofPartici
         await pace.rest(store.clock.monotonic_ns() - began_ns)
         after, began_ns = page[-1].digest, store.clock.monotonic_ns()
     participant.note_loss()
-    is_outdated = await participant.outdated_since(stamp_ms(proofs.purged_here))
+    is_outdated = await participant.outdated_since(stamp_ms(purged))
     # No request may run between the end of the doubt and the removals.
     engine.accept_loss()
     outdated = [

@@ -12,6 +12,7 @@ _CATCH_UP_MS = 1_800_000
 If ``_EXCHANGES`` rounds of exchange take longer, their time counts instead.
 """
 _EXCHANGES = 3
+_STEP = stamp_at(60_000)
 
 
 class Horizon:
@@ -36,6 +37,11 @@ class Horizon:
         self._complete_ms: int | None = None
         self._waiting_ms: int | None = None
         self._looked_ms: int | None = None
+
+    @property
+    def rounded_up(self) -> int:
+        """``stamp`` in whole minutes, so that a node seldom has to store it."""
+        return -(-self.stamp // _STEP) * _STEP
 
     def look(self, up: Iterable[bool], now_ms: int, rounds: int = 0, *, waiting: bool = False) -> int:
         """Advance the horizon if all nodes have been up for long enough; returns ``stamp``.

@@ -68,6 +68,7 @@ class ProofReply(Packed, frozen=True):
         lost_ms: The last time at which the member may have lost data; 0 for never.
         evicted: In the reply to SUSPEND, the member's ``EvictionTombstones.forgotten``.
         obsolete: In the reply to CHECK, a flag for each hint.
+        horizon: The member's ``ProofRecord.horizon``.
     """
 
     waits: str
@@ -81,3 +82,4 @@ class ProofReply(Packed, frozen=True):
     evicted: dict[bytes, Unsigned] = field(default_factory=dict)
     directory: Unsigned = 0
     obsolete: bytes = b""
+    horizon: Unsigned = 0

@@ -22,6 +22,7 @@ from sadik.members.membership import Membership
 from sadik.members.proof_record import Proof
 from sadik.node.barrier import ALL_ABSENT, Barrier
 from sadik.node.data.items import Item
+from sadik.node.data.purges import Purges
 from sadik.node.data.store import Store
 from sadik.node.purging.messages import TIMEOUT_MS, ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.partial import PartialProofs
@@ -38,7 +39,6 @@ class ProofParticipant:
     Args:
         has_cleared: ``Collector.has_cleared``.
         sync: Returns once all writes to the data and to the hints are on disk.
-        purged: ``Retention.purged`` of all features.
         make_partial: Creates the state of a new epoch.
     """
 
@@ -54,11 +54,11 @@ class ProofParticipant:
         barrier: Barrier,
         has_cleared: Callable[[int], bool],
         sync: Callable[[], Awaitable[None]],
-        purged: Callable[[], dict[bytes, int]],
+        purges: Purges,
         make_partial: Callable[[], PartialProofs],
     ) -> None:
         self._make_partial, self._partial = make_partial, make_partial()
-        self.purged = purged
+        self.purges = purges
         self._members = members
         self._record = members.proofs
         self._store = store
@@ -118,20 +118,15 @@ class ProofParticipant:
         """
         members = self._members
         replies = await self._suspend_all()
-        damaged, purged = _damaged_since(replies, made_ms), self._record.purged_anywhere
+        # A node that has just joined may not have heard of the horizon yet.
+        self._record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
+        damaged = _damaged_since(replies, made_ms)
         evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
-        # The horizon of a single node lies in the future, because it forgets replaced values at once.
-        horizon = self._store.horizon
 
         def is_outdated(item: Item) -> bool:
             place, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
-            forgotten = max(purged, horizon, evicted.get(bucket.name, 0))
-            if bucket.life:
-                # The bucket has kept no tombstones while it was exact.
-                forgotten = max(forgotten, bucket.stamp)
-            # A cache forgets deletes within seconds, and the nodes that have done so may be gone.
-            if versions.stamp_max(stored) >= forgotten and not bucket.properties.evict:
+            if versions.stamp_max(stored) >= self.purges.in_cluster(bucket, evicted.get(bucket.name, 0)):
                 return False
             owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
             return not bucket.is_exact and not damaged.issuperset(owners)
@@ -172,9 +167,10 @@ class ProofParticipant:
             hops=self._exchange.hops,
             recorded=self._record.number,
             lost_ms=self._record.lost_ms,
-            evicted=self.purged() if request.step == ProofStep.SUSPEND else {},
+            evicted=self.purges.evicted() if request.step == ProofStep.SUSPEND else {},
             directory=self._members.facts.directory,
             obsolete=obsolete,
+            horizon=self._record.horizon,
         )
 
     async def _do(self, request: ProofRequest) -> str:
@@ -225,6 +221,8 @@ class ProofParticipant:
         state = self._partial
         if not await state.take_census() or state is not self._partial:
             return "takes its census"
+        if self._store.census is None:
+            state.census.purged_before = self._record.purged_here
         self._store.census = state.census
         return "" if self._has_cleared(request.after) else _CLEARING
 

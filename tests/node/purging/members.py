@@ -8,6 +8,7 @@ import numpy as np
 
 from sadik.comms.messages import encode
 from sadik.members.proof_record import ProofRecord
+from sadik.node.data.purges import Purges
 from sadik.node.purging.messages import ProofReply, ProofRequest, ProofStep
 from sadik.node.purging.participant import ProofParticipant
 from tests.clocks import HandClock
@@ -51,7 +52,7 @@ class Member:
             barrier=self,
             has_cleared=lambda time_ms: self.has_cleared,
             sync=self.sync,
-            purged=dict,
+            purges=Purges(self.store, self.proofs),
             make_partial=lambda: None,
         )
 

@@ -54,7 +54,7 @@ def holders(one, key):
 
 async def restore(one, disks, made_ms, cluster_id=None):
     """Returns the number of records that were left out."""
-    restoring = restoring_at(one, "n2" if "n2" in one.names else "n1")
-    origin = one.node("n1").identity.cluster_id if cluster_id is None else cluster_id, made_ms
+    restoring = restoring_at(one, name := "n2" if "n2" in one.names else "n1")
+    origin = one.node(name).identity.cluster_id if cluster_id is None else cluster_id, made_ms
     told = [await restoring.merge(packet, *origin) for _, packet in merged_of(disks).packets()]
     return sum(document.get("outdated", 0) for document in told)

@@ -33,7 +33,7 @@ class DoubtingEngine(FaultyMemory):
         self.lost += 1
 
 
-@pytest.mark.parametrize("purge", ["none", "proof", "eviction"])
+@pytest.mark.parametrize("purge", ["none", "proof", "eviction", "horizon"])
 def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
     monkeypatch.setattr(doubted_keys, "_PAGE_KEYS", 1)
     member, rests = Member(DoubtingEngine()), []
@@ -44,7 +44,9 @@ def test_doubted_records_from_before_a_purge_are_removed(purge, monkeypatch):
     if purge == "proof":
         member.proofs.forgotten = Proof(1, stamp_at(member.clock.wall_ms()))
     elif purge == "eviction":
-        member.participant.purged = {BUCKET: stamp_at(member.clock.wall_ms())}.copy
+        member.participant.purges.retentions.append({BUCKET: stamp_at(member.clock.wall_ms())}.copy)
+    elif purge == "horizon":
+        member.proofs.raise_horizon(stamp_at(member.clock.wall_ms()))
     member.clock.pass_ms(1000)
     put(store, b"doubted-new", b"new")
 

@@ -135,6 +135,24 @@ def test_a_short_return_ends_the_census():
     run(story())
 
 
+def test_a_session_takes_a_purge_before_the_last_census_for_no_stale_read():
+    async def story():
+        async with proving() as one:
+            one.crash("n3")
+            await purge(one)
+            await call(one, "n1", "SET k 1")
+            await call(one, "n1", "DEL k")
+            seen = seen_by((await one.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
+            await purge(one)
+            await call(one, "n2", "SET k 2")
+            for name in ("n1", "n2"):
+                one.node(name).proofs.suspend()
+            await purge(one)
+            assert covers((await one.plain("n2").read(BUCKET, b"k", RequestOptions())).context, seen)
+
+    run(story())
+
+
 @pytest.mark.parametrize("disk", ["old", "old in isolation", "empty"])
 def test_copies_from_the_outage_bring_nothing_back(disk):
     async def story():

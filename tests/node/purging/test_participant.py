@@ -104,7 +104,7 @@ def test_a_record_is_outdated_if_its_tombstone_may_have_been_purged(purge, later
     assert not is_outdated()
     member.proofs.forgotten = Proof(1, stamp) if purge == "proof" else NO_PROOF
     member.store.horizon = stamp if purge == "horizon" else 0
-    member.participant.purged = lambda: {BUCKET if purge == "eviction" else b"other": stamp}
+    member.participant.purges.retentions.append(lambda: {BUCKET if purge == "eviction" else b"other": stamp})
     bucket.life = int(purge == "conversion")
     assert is_outdated() == bool(later)
 

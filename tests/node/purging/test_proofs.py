@@ -7,7 +7,7 @@ import random
 import pytest
 
 from sadik.client.contexts import covers, seen_by
-from sadik.members.proof_record import OLD_COPY
+from sadik.members.proof_record import OLD_COPY, ProofRecord
 from sadik.node.quorums.options import RequestOptions
 from sadik.sim.nodes.cluster import entries_of
 from sadik.sim.runtime.files import SimFiles
@@ -202,6 +202,79 @@ def test_a_restore_undoes_no_delete_that_a_single_node_made_after_a_restart():
             assert await call(one, "n1", "LLEN jobs") == b":1\r\n"
 
     run(story())
+
+
+@pytest.mark.parametrize("then", ["nothing", "restart", "leave"])
+def test_the_deletes_of_a_single_node_stay_final_after_the_cluster_has_grown(then):
+    """Neither a restore nor a session may take the purged versions for lost ones."""
+
+    async def story():
+        async with cluster(4, engine="log", spares=3) as one:
+            for text in ("SET k 1", "SET token 1", "RPUSH jobs a b"):
+                await call(one, "n1", text)
+            disks, made_ms = [disk_of(one, "n1")], one.lives["n1"].clock.wall_ms()
+            seen = seen_by((await one.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
+            await one.stop("n1")
+            await one.restart("n1")
+            for text in ("DEL k", "LPOP jobs", "SET token 2 PX 100"):
+                await call(one, "n1", text)
+            await one.pass_s(4)
+            await change_layout(one, "join", "n2", "n3", "n4")
+            if then == "leave":
+                await change_layout(one, "leave", "n1")
+                await one.stop("n1")
+            for name in one.names if then == "restart" else ():
+                await one.stop(name)
+            for name in one.names if then == "restart" else ():
+                await one.restart(name, agreed=name == "n4")
+            assert covers((await one.plain("n2").read(BUCKET, b"k", RequestOptions())).context, seen)
+            assert await restore(one, disks, made_ms) == 5
+            assert await call(one, "n2", "EXISTS k token") == b":0\r\n"
+            assert await call(one, "n2", "LLEN jobs") == b":1\r\n"
+
+    async def change_layout(one, action, *names):
+        administration = one.node("n1").administration
+        for name in names:
+            document = await administration.stage({"action": action, "node": name})
+        await administration.commit(document["version"], force=False)
+        await one.pass_s(5)
+
+    run(story())
+
+
+def test_a_purge_by_age_is_remembered_after_a_restart():
+    async def story():
+        async with cluster(
+            3, engine="log", exchange_interval_ms=600_000, limits={"horizon_ms": 6 * HOUR_MS}
+        ) as one:
+            await call(one, "n1", "SET k 1")
+            disks, made_ms = [disk_of(one, "n1")], one.lives["n1"].clock.wall_ms()
+            await call(one, "n1", "DEL k")
+            seen = seen_by((await one.plain("n1").read(BUCKET, b"k", RequestOptions())).context)
+            await one.wait_until(
+                lambda: all(one.node(name).moves.is_over() for name in one.names), within_s=60
+            )
+            await one.collect(7)
+            assert holders(one, b"k") == []
+            for name in one.names:
+                await one.stop(name)
+                await one.restart(name, offset_ms=one.lives["n2" if name == "n1" else "n1"].clock.offset_ms)
+            assert covers((await one.plain("n2").read(BUCKET, b"k", RequestOptions())).context, seen)
+            assert await restore(one, disks, made_ms) == 1
+
+    run(story())
+
+
+def test_a_node_that_crashes_while_others_join_it_remembers_that_it_was_alone():
+    stored = {}
+    record = ProofRecord(stored, stored.__setitem__, is_founder=True)
+    record.note_alone(True, 5)
+    record.save()
+    record = ProofRecord(stored, stored.__setitem__, is_founder=True)
+    assert record.horizon == 0
+    for written in (7, 9):
+        record.note_alone(False, written)
+        assert record.horizon == 7
 
 
 @pytest.mark.parametrize("is_own", [True, False])

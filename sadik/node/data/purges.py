@@ -1,0 +1,78 @@
+"""Decides whether a version that a replica lacks may have been purged.
+
+Otherwise the replica has missed or lost it. Client sessions need this to recognise a stale read, and restores
+to leave deleted data out. A missing version may have been purged if it is older than a *cutoff*, to which
+each of these mechanisms contributes:
+
+    proof            the last proof of all members
+    partial proof    the last proof without some absent members, for records outside its census
+    horizon          the age limit of tombstones, or the last write of a single node, which purges at once
+    eviction         the last tombstone that a cache has removed
+    conversion       the time until which the bucket was strongly consistent, and kept no tombstones
+
+A flush has its own floor. An expired value may vanish at any age, but its reader knows the expiry time
+(``client/contexts.py``).
+
+This module is compiled (``purges.pxd``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from sadik.causality.clock import STAMP_MAX
+from sadik.ids import STAMP_LOGIC_BITS
+from sadik.kernels import versions
+from sadik.members.proof_record import ProofRecord
+from sadik.node.buckets.facts import Bucket
+from sadik.node.data.store import Store
+
+_LOGIC_MASK: Final = (1 << STAMP_LOGIC_BITS) - 1
+
+
+class Purges:
+    """The cutoffs below which records and version vector entries may have been purged.
+
+    Attributes:
+        retentions: ``Retention.purged`` of each feature.
+    """
+
+    def __init__(self, store: Store, proofs: ProofRecord) -> None:
+        self._store, self._proofs = store, proofs
+        self.retentions: list[Callable[[], Mapping[bytes, int]]] = []
+
+    def evicted(self) -> dict[bytes, int]:
+        """Return, by bucket, the timestamp below which this node has purged the tombstones of a cache."""
+        return dict(sorted([pair for purged in self.retentions for pair in purged().items()]))
+
+    def in_cluster(self, bucket: Bucket, evicted: int) -> int:
+        """Return the cutoff for any key of a bucket on any member.
+
+        Args:
+            evicted: The greatest timestamp that a member reports for the bucket in ``evicted``.
+        """
+        # A cache purges within seconds, and the nodes that have done so may be gone.
+        evicted = STAMP_MAX if bucket.evicts else evicted
+        # The horizon of a single node lies in the future.
+        return self._cutoff(bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon))
+
+    def of_key(self, bucket: Bucket, name: bytes, digest: bytes, entries: versions.Entries) -> int:
+        """Return the cutoff for a key with these entries on this replica, in whole milliseconds."""
+        proofs, census = self._proofs, self._store.census
+        # Evictions and earlier partial proofs have removed only whole records.
+        removed = self._store.backdating.evicted if bucket.evicts else 0
+        for purged in self.retentions:
+            removed = max(removed, purged().get(bucket.name, 0))
+        partial = proofs.purged_here if proofs.purged_with else 0
+        if partial and census is not None and census.has(digest, name):
+            removed, partial = max(removed, census.purged_before), 0
+        if removed and entries:
+            # The record was created after any such removal, which therefore explains no later version.
+            removed = min(removed, max([stamp for _, stamp in entries]) & ~_LOGIC_MASK)
+        return (self._cutoff(bucket, max(partial, removed)) + _LOGIC_MASK) & ~_LOGIC_MASK
+
+    def _cutoff(self, bucket: Bucket, least: int) -> int:
+        """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
+        converted = bucket.stamp if bucket.life else 0
+        return max(least, self._proofs.forgotten.stamp, self._proofs.horizon, converted)
