@@ -175,7 +175,7 @@ class Command:
         self.need = need if need >= 0 else COORDINATOR if self.writes else ANY_NODE
         self.is_script, self.is_for_scripts = group == "scripting" and count_at > 0, "noscript" not in flags
         self.is_queued, self.is_stateless = name not in _NOT_QUEUED, name in _STATELESS
-        self.is_on_watches = name in ("watch", "unwatch")
+        self.is_on_watches = name in ("watch", "unwatch", "sadik.mark")
         self.by_word: dict[bytes, Command] = {one.word.partition(b"|")[2]: one for one in subcommands}
         self.has_one_key = 0 < first_key == last_key
         self.uses_data = handler is not None and bool(first_key or count_at or positions or name == "exec")

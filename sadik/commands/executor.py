@@ -151,6 +151,8 @@ class Executor:
             job.operation = native.operation_of(self._server, job)
         if job.is_blind:
             self._order_events(job)
+        elif pipeline.session.watched and not job.writes:
+            watching.read_at_coordinator(self._server, pipeline.session, job)
         if job.reply is NOT_RUN:
             pipeline.is_pending = True
 
@@ -341,14 +343,14 @@ class Executor:
     def _loop_of(
         self, pipeline: Pipeline, jobs: list[Job], loops: dict[tuple[object, ...], TransactionLoop]
     ) -> TransactionLoop:
-        """The transaction loop for some commands. Reads, blind writes and other writes get separate loops."""
+        """The transaction loop for some commands. Reads, WATCH, blind writes and updates never share one."""
         writes, is_blind = False, True
         for job in jobs:
             writes |= job.writes
             is_blind &= job.is_blind
         job = jobs[0]
-        options = job.options
-        kind = pipeline.bucket, None if options is DEFAULT else options, writes, is_blind
+        options, is_watch = job.options, job.command.is_on_watches
+        kind = pipeline.bucket, None if options is DEFAULT else options, writes, is_blind, is_watch
         loop = loops.get(kind)
         if loop is None:
             loop = TransactionLoop(self._server, pipeline.bucket, options, self._holders, self.resume)

@@ -351,9 +351,9 @@ class TransactionLoop:
             keys = {record.digest: None for record in transaction.used}
             self._ordered = self._server.executor.commit_order.add(keys, done)
             done = self._ordered.on_told
-        refused = self._replication.commit(
-            transaction, self._options, self._deadline_ns, done, self._is_update
-        )
+        # WATCH commits like an update without changes, so that later reads see the state that it has marked.
+        is_update = self._is_update or self.runs[0][1][0].command.is_on_watches
+        refused = self._replication.commit(transaction, self._options, self._deadline_ns, done, is_update)
         if refused is not None:
             self._leave_order()
             self._copies.refused.update(refused)
@@ -397,7 +397,7 @@ class TransactionLoop:
             if record.digest in outcome.of_reads:
                 return (outcome.of_writes if written else outcome.of_reads)[record.digest]
             has_failed = record.digest in outcome.of_writes
-            if has_failed and _asks_for_change(job) and not self._transaction.changes_guards:
+            if has_failed and _depends_on_writes(job) and not self._transaction.changes_guards:
                 # The command may have changed nothing only because of the write that has failed.
                 return outcome.of_writes[record.digest]
         return None
@@ -479,9 +479,10 @@ def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
         job.wait = partial(asyncio.sleep, TICK_MS / 1000)
 
 
-def _asks_for_change(job: Job) -> bool:
-    """GETEX has the flag of a write, but without an option it only reads."""
-    return job.writes and not (job.command.name == "getex" and len(job.arguments) == 2)
+def _depends_on_writes(job: Job) -> bool:
+    """Return True for WATCH and for writes. GETEX has the flag of a write, but without an option it reads."""
+    is_read = job.command.name == "getex" and len(job.arguments) == 2
+    return job.command.is_on_watches or (job.writes and not is_read)
 
 
 def _deletes_later(job: Job) -> bool:

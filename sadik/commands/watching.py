@@ -3,6 +3,10 @@
 WATCH gets a *mark* of each key from the key's coordinator, and the mark lasts until the key changes
 (``features/collections/marks.py``). An EXEC that is one step compares the marks in that step.
 
+The client must not read an older state than the marked one, or EXEC would overwrite a write that it has not
+seen. So its connection reads watched keys at their coordinator. For reads on other connections, WATCH
+replicates the key's record if read quorums may miss it (``features/transactions/write_back.py``).
+
 Any other EXEC takes a *guard* of each watched key at the key's coordinator, compares the marks, runs its
 commands, and gives the guards back. A transaction that meets another one's guard fails. So of two
 transactions that have watched the same state of a key, only one changes it. A write without WATCH takes no
@@ -124,6 +128,13 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     else:
         # A later UNWATCH gives the session another table, so this mark is then dropped.
         job.then = partial(_keep_mark, session.watched, session.bucket)
+
+
+def read_at_coordinator(server: Services, session: Session, job: Job) -> None:
+    """Route a read to the coordinator of its first watched key. Other replicas may lack the marked state."""
+    watched = [key for key in job.keys if (session.bucket, key) in session.watched]
+    if watched and not server.node.buckets.is_exact(session.bucket):
+        job.written, job.need = watched[:1], COORDINATOR
 
 
 def _keep_mark(watched: dict[Address, str], bucket: bytes, job: Job, reply: Reply) -> Reply:

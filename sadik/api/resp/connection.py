@@ -83,9 +83,9 @@ class RespConnection(asyncio.BaseProtocol):
     """The asyncio protocol of one Redis client's connection.
 
     Attributes:
-        uses_batch: Fast-path commands go through the shared batch; False in MULTI, before AUTH, without the
-            right to read the bucket, with replies switched off, for subscribers with RESP2, and if reads are
-            tracked, monitored or have events.
+        uses_batch: Fast-path commands go through the shared batch; False in MULTI, after WATCH, before AUTH,
+            without the right to read the bucket, with replies switched off, for subscribers with RESP2, and
+            if reads are tracked, monitored or have events.
         rests: The client has hit a rate limit, so its input is paused for a moment.
         is_metered: There is a limit on the requests that its user may make in its bucket.
         pending: Commands taken from the input that could not run yet; they run before newer input.
@@ -247,6 +247,7 @@ class RespConnection(asyncio.BaseProtocol):
             session.authenticated
             and level >= Level.READ
             and session.queue is None
+            and not session.watched
             and (session.tracker is None or session.tracker.takes_batches)
             and "m" not in self.server.events.classes
             and session.reply_mode == "on"

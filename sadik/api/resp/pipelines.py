@@ -333,6 +333,7 @@ class Pipelines:
             (pipeline.is_closed and not _ends_blocking(pipeline))
             or not connection.uses_batch
             or session.queue is not None
+            or session.watched
             or session.tracker is not None
             or session.failed_settings
         ):

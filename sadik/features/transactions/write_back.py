@@ -2,7 +2,7 @@
 
 A DEL that returns 0 may have met the tombstone of an unfinished DEL. If read quorums do not intersect, as
 with ``r=local`` and ``w=each``, other readers would still see the value. So the update waits until W replicas
-have the records that it has read.
+have the records that it has read. So does WATCH, or its client could read an older value than it has marked.
 """
 
 from __future__ import annotations
