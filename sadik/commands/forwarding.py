@@ -292,15 +292,17 @@ class Forwarding:
         If the node has done one write, no other write may be repeated, because the order would change.
         """
         writes = [(job, reply) for job, reply in zip(jobs, replies, strict=True) if job.writes]
+        services = self._services
+        replication, routes = services.replication_of(pipeline.bucket), services.batches.routes
         if not writes:
             for job in jobs if is_lost else ():
                 if job.inner is not None or job.command.is_script:
                     return False
-            for job in jobs if is_lost else ():
-                job.need = THIS_NODE
+            # After a link breaks, this node may reach only replicas that lag, so the new routes must decide.
+            if is_lost and (replication.is_linearizable or services.peers.is_up(node)):
+                for job in jobs:
+                    job.need = THIS_NODE
             return is_lost
-        services = self._services
-        replication, routes = services.replication_of(pipeline.bucket), services.batches.routes
         if replication.is_linearizable or not all(is_node_refusal(reply) for _, reply in writes):
             return False
         if node in pipeline.refusers:
