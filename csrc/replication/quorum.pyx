@@ -59,11 +59,17 @@ cdef enum:
     FOUND_UPDATES = 16
 
 
+cdef inline const Local* local_of(Table table, Py_ssize_t partition, bint write) noexcept:
+    if table.local == NULL:
+        return NULL
+    return (table.local if write else table.read_local) + partition
+
+
 cdef class Table:
     def __cinit__(
         self, int n, int me, int nodes, int partition_bits, primaries, reachable, coordinators,
         int next_n=0, next_primaries=None, next_reachable=None, sites=None, updaters=None,
-        local=None, next_local=None,
+        local=None, next_local=None, read_local=None,
     ):
         if not 0 <= n <= N_MAX or not 0 <= next_n <= N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
@@ -83,6 +89,7 @@ cdef class Table:
             self.updaters = self.take(updaters, 1, "updaters")
         if local is not None:
             self.local = self.take_local(local, "local")
+            self.read_local = self.take_local(local if read_local is None else read_local, "read_local")
         if next_local is not None:
             self.next_local = self.take_local(next_local, "next_local")
         self.take_sites(sites)
@@ -96,6 +103,7 @@ cdef class Table:
         PyMem_Free(self.updaters)
         PyMem_Free(self.local)
         PyMem_Free(self.next_local)
+        PyMem_Free(self.read_local)
         PyMem_Free(self.sites.of)
 
     cdef Local* take_local(self, source, str name) except NULL:
@@ -288,7 +296,7 @@ cdef class Tally:
             short = coordinator == NOBODY
             is_strict = updates or table.sites.count > 1
             if not short:
-                local = table.local + partition if table.local != NULL else NULL
+                local = local_of(table, partition, write)
                 set_needs(replies, 0, &table.sites, local, owners, table.n, w if write else r, pw if write else pr)
                 need_primaries(replies, 0, owners, asked, table.n, not write, is_strict)
                 farthest = farthest_asked(replies, self.sets, 0, &table.sites, local, owners, asked, table.n)
@@ -396,7 +404,7 @@ cdef class Tally:
                         if next_n and has(next_asked, next_n, table.me):
                             # A fallback writes hints, even if it is a primary among the next replicas.
                             sets |= IN_NEXT | (IN_NEXT_PRIMARIES if own and has(next_owners, next_n, table.me) else 0)
-                        sets = self.with_site(sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me), table.me)
+                        sets = self.with_site(sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me), table.me, write)
                         if write and pending:
                             self.add(slots, nodes, TO_DISK, nodes, -1, sets, i)
                         else:
@@ -406,7 +414,7 @@ cdef class Tally:
                     if not write and table.sites.count > 1:
                         farthest = farthest_asked(
                             self.replies + i * self.sets, self.sets, 0, &table.sites,
-                            table.local + partition if table.local != NULL else NULL, owners, asked, table.n,
+                            local_of(table, partition, False), owners, asked, table.n,
                         )
                     for j in range(table.n):
                         if asked[j] == table.me:
@@ -418,7 +426,7 @@ cdef class Tally:
                             continue
                         # Both bits of a replica set are next to each other.
                         sets |= IN_ALL
-                        sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j], asked[j])
+                        sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j], asked[j], write)
                         if write:
                             if asked[j] == owners[j]:
                                 self.add(slots, nodes, TO_WRITE, asked[j], -1, sets, i)
@@ -441,10 +449,10 @@ cdef class Tally:
                             if not has_pair(owners, asked, table.n, next_owners[j], NOBODY):
                                 self.add(slots, nodes, IS_MISSING, next_owners[j], -1, 0, i)
                         elif next_asked[j] == next_owners[j]:
-                            sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j])
+                            sets = self.with_site(IN_NEXT | IN_NEXT_PRIMARIES, table, partition, next_owners[j], next_asked[j], True)
                             self.add(slots, nodes, TO_WRITE, next_asked[j], -1, sets, i)
                         else:
-                            sets = self.with_site(IN_NEXT, table, partition, next_owners[j], next_asked[j])
+                            sets = self.with_site(IN_NEXT, table, partition, next_owners[j], next_asked[j], True)
                             self.add(slots, nodes, TO_HINT, next_asked[j], next_owners[j], sets, i)
         finally:
             PyMem_Free(slots)
@@ -462,14 +470,14 @@ cdef class Tally:
             run += 1
         return found
 
-    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node) noexcept:
+    cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write) noexcept:
         """Add the replica sets of `local` and `each` in which a node's reply for an owner counts."""
         cdef Py_ssize_t at = partition * table.n, next_at = partition * table.next_n
         cdef int site = table.sites.of[node]
         if self.sets <= BASE_SETS:
             return sets
         if sets & IN_ALL and table.local != NULL:
-            sets |= is_voter(table.local + partition, table.primaries + at, table.reachable + at, table.n, owner, node) << LOCAL_SET
+            sets |= is_voter(local_of(table, partition, write), table.primaries + at, table.reachable + at, table.n, owner, node) << LOCAL_SET
         if sets & IN_NEXT and table.next_local != NULL:
             sets |= is_voter(
                 table.next_local + partition, table.next_primaries + next_at, table.next_reachable + next_at, table.next_n, owner, node

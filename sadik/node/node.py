@@ -54,6 +54,7 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.joining import Joined
 from sadik.node.keyspace.failback import Failback
 from sadik.node.keyspace.pauses import WritePauses
+from sadik.node.keyspace.stand_in_repair import StandInRepair
 from sadik.node.load import REWRITE_BYTES, LoadMonitor
 from sadik.node.pace import AdmissionController, Pace
 from sadik.node.purging.doubted_keys import end_doubt
@@ -410,6 +411,7 @@ class Node:
         )
         self.add_features(self.pauses)
         self.add_workers(Failback(self.batches, self.buckets, self.takeover, self.pauses))
+        self.add_workers(StandInRepair(self.takeover, self.exchange))
 
     def _subscribe(self) -> None:
         self.buckets.on_change.subscribe(self._on_bucket)

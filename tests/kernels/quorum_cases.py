@@ -28,7 +28,7 @@ class View(NamedTuple):
     following: View | None = None
     sites: tuple[int, ...] = ()
     local: tuple[int, ...] = ()
-    """The voters and the need of each partition's local quorum, and then those of the next replicas."""
+    """The voters and the need of each local quorum, then perhaps those of reads and of the next replicas."""
 
     def table(self, twin: Any, me: int) -> Any:
         rows = ([*chain(*self.primaries)], [*chain(*self.reachable)], self.coordinators)
@@ -38,6 +38,8 @@ class View(NamedTuple):
         sites = {"sites": bytes(self.sites)} if self.sites else {}
         if self.local:
             sites |= {"local": _uint16([*self.local[:8]]), "next_local": _uint16([*self.local[-8:]])}
+        if len(self.local) > 16:
+            sites["read_local"] = _uint16([*self.local[8:16]])
         return twin.Table(self.n, me, NODES, PARTITION_BITS, *parts, **sites)
 
     def pairs(self, partition: int) -> list[tuple[int, int]]:
@@ -100,7 +102,7 @@ def started(
 def check_kernels_count_alike(view, case, sites, by_site, me, source, are_updates, pending, rng):
     """Run one batch on the native and the reference kernel, and compare them after each answer."""
     local = [
-        number for _ in range(rng.choice((0, 8, 8))) for number in (rng.getrandbits(6), rng.randint(1, 2))
+        number for _ in range(rng.choice((0, 8, 12))) for number in (rng.getrandbits(6), rng.randint(1, 2))
     ]
     view = view._replace(sites=sites, local=tuple(local))
     (r, w, *others), (next_w, next_pw) = case.quorums, case.next_quorums

@@ -1,4 +1,4 @@
-"""Bugs of version 0.4.0 in which one node acts on its own outdated knowledge. Each context undoes one fix."""
+"""Past bugs in which one node acts on its own outdated knowledge. Each context undoes one fix."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.node.coordinator.routing import Topology
 from sadik.node.coordinator.waking import Waking
 from sadik.node.data.fence import FencedBackdating
+from sadik.node.quorums import selection
 from sadik.node.takeover import scopes
 from tests.mutants.mutant import replaced
 
@@ -54,4 +55,11 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
         replaced(Waking, "is_timeout", lambda *_: False),
         replaced(Waking, "probe", lambda self: None),
     ):
+        yield
+
+
+@contextmanager
+def a_stand_in_reads_only_its_own_site() -> Iterator[None]:
+    """The successor of a lost home ignores a site that has more of the home's writes."""
+    with replaced(selection, "is_substitute", lambda targets, local, sites, ranks: sites != sites):
         yield

@@ -39,6 +39,13 @@ PROTOCOLS = {
         "node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
         "slow_links/test_failback*.py",
     ),
+    "stand-in": Protocol(
+        "node/keyspace/stand_in_repair.py node/takeover/stand_ins.py::note_routes "
+        "node/takeover/service.py::must_compare,note_compared,_routes_of "
+        "node/quorums/selection.py::is_substitute,all_voters",
+        "slow_links/test_stand_ins.py node/quorums/test_selection_rules.py",
+        "slow_links/test_failback*.py node/takeover/test_decisions.py",
+    ),
     "contexts": Protocol(
         "node/coordinator/context*.py node/coordinator/request_batcher.py commands/context_batches.py",
         "node/coordinator/test_context*.py node/coordinator/test_request_batcher.py "

@@ -30,6 +30,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
         (lone_decisions.a_takeover_raises_no_fence, Law.KEPT, "journals", ""),
         (lone_decisions.a_node_behind_a_broken_link_counts_as_down, Law.ORDER, "counters", "break_links"),
         (lone_decisions.a_paused_node_runs_old_input, Law.GONE, "orders", "pause"),
+        (lone_decisions.a_stand_in_reads_only_its_own_site, Law.KEPT, "tickets", "lose_home"),
     ],
 )
 def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from copy import copy
 from typing import Final
 
 from sadik.kernels.buffers import Buffer
@@ -116,6 +117,7 @@ class Table:
             None: ``coordinators``.
         local, next_local: uint16, (partitions, 2): a bit for each place whose reply counts for ``LOCAL``, and
             the replies needed. None: a majority of all replicas.
+        read_local: Replaces ``local`` for reads.
     Raises:
         ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.
     """
@@ -136,6 +138,7 @@ class Table:
         updaters: Buffer | None = None,
         local: Buffer | None = None,
         next_local: Buffer | None = None,
+        read_local: Buffer | None = None,
     ) -> None:
         if not 0 <= n <= _N_MAX or not 0 <= next_n <= _N_MAX or not 0 <= partition_bits <= 16:
             raise ValueError("n must be 0 to 16, and partition_bits 0 to 16")
@@ -154,6 +157,9 @@ class Table:
         self._site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
         if len(self._site) < nodes or max(self._site, default=0) >= SITES_MAX:
             raise ValueError(f"sites are numbered below {SITES_MAX}, one for each of {nodes} nodes")
+        self._for_reads = copy(self)
+        if local is not None and read_local is not None:
+            self._for_reads._local = [self._local_quorums(read_local), []]
 
     def _local_quorums(self, source: Buffer | None) -> list[tuple[int, int]]:
         """The voters of each partition as bits, and the replies needed."""
@@ -284,13 +290,13 @@ class Tally:
                 batch.places[i] = HERE
                 continue
             need, partition = self._counts[i].needed, table._partition(batch.digest(i))
-            coordinator = self._coordinator_of(i, table)
+            coordinator, own = self._coordinator_of(i, table), table if write else table._for_reads
             if coordinator != _NOBODY:
                 is_strict = updates or any(table._site)
-                _set_needs(need, 0, table, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
+                _set_needs(need, 0, own, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, next_w, next_pw, False, is_strict)
-            place, bit = _place(table, partition, coordinator, need, source)
+            place, bit = _place(own, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
@@ -303,7 +309,7 @@ class Tally:
             found |= bit | HAS_UPDATES * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
-            elif _farthest_asked(need, 0, table, partition):
+            elif _farthest_asked(need, 0, own, partition):
                 found |= CROSS_SITE
         return found
 
@@ -357,6 +363,7 @@ class Tally:
         if batch.places[i] == OTHER:
             return [(FORWARD, self._coordinator_of(i, table), -1, 0)]
         write = bool(batch.kinds[i] & WRITES)
+        table = table if write else table._for_reads
         count.waits = True
         self.waiting += 1
         self.writes += write

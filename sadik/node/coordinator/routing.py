@@ -213,11 +213,15 @@ class Serving(NamedTuple):
         sites: The site that runs all commands; None if any site does.
         quorums: The ``local`` quorums of the replicas, and during a move also of the next replicas.
         is_relayed: Broken links keep this node from a quorum of primaries, so commands go as updates do.
+        reads: The ``local`` quorums of reads. They include all sites if the usual quorum may lack writes.
+        is_unverified: That is so for a partition that this node serves, until it has run anti-entropy.
     """
 
     sites: Integers | None
     quorums: list[LocalQuorums]
     is_relayed: Mask
+    reads: LocalQuorums
+    is_unverified: bool = False
 
 
 class Updaters(NamedTuple):
@@ -250,6 +254,8 @@ class Routes:
         unreached: While there are such nodes, the number of nodes that do not answer.
         site: The routes of buckets with ``w=local``, on which only the nodes of one site agree. None in a
             cluster with one site.
+        responsive: In ``site``, while some node is down or unfit: the nodes that answer reads.
+        is_compared: This node has run anti-entropy with all live nodes since the available ones last changed.
     """
 
     choice: Choice
@@ -262,6 +268,8 @@ class Routes:
     refilling: frozenset[NodeId] = frozenset()
     unreached: int = 0
     site: Routes | None = None
+    responsive: frozenset[NodeId] = frozenset()
+    is_compared: bool = False
     _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
@@ -339,13 +347,21 @@ class Routes:
                 is_indirect = mask_of(side.nodes, self.indirect)[side.primaries]
                 is_relayed |= local.is_sloppy & (local.group & is_indirect).any(axis=1)
         if not rule.ranks:
-            return Serving(None, quorums, is_relayed)
-        linked = selection.sites_of(targets, selection.coordinators(targets, sites=sites[0]))
-        return Serving(sites[0], quorums, is_relayed | (linked != sites[0]))
+            return Serving(None, quorums, is_relayed, quorums[0])
+        is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
+        if not (rule.is_local and self.responsive and targets.n):
+            return Serving(sites[0], quorums, is_relayed, quorums[0])
+        # Anti-entropy vouches only for this node's own replicas, which all of its reads include.
+        is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
+        rows = selection.is_substitute(targets, quorums[0], sites[0], rule.ranks) & ~(
+            is_own & self.is_compared
+        )
+        reads = selection.all_voters(targets, quorums[0], self.responsive, rows)
+        return Serving(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
 
     def local_quorums(self, bucket: Bucket) -> LocalQuorums | None:
         """The ``local`` quorums of a bucket's reads; None in a cluster with one site."""
-        return None if (serving := self.serving(bucket)) is None else serving.quorums[0]
+        return None if (serving := self.serving(bucket)) is None else serving.reads
 
     def coordinators(
         self, bucket: Bucket, refusers: Collection[NodeId] = (), ranking: tuple[NodeId, ...] = ()
@@ -453,13 +469,14 @@ class Routes:
             if ranking and len(self._tables) >= _TABLES_MAX:
                 self._tables.clear()
             view, targets, updaters = self.view, rules[0].targets, None
-            if quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n):
-                # Only handlers write back, so the kernel leaves all updates to them.
+            also, serving = targets.also, self.serving(bucket)
+            writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
+            if writes_back or (serving is not None and serving.is_unverified):
+                # Only handlers write back, and only they give every update a read quorum of its own.
                 updaters = np.full(len(targets.primaries), NOBODY, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
                 updaters = np.where(waits, np.uint16(NOBODY), chosen).tobytes()
-            also, serving = targets.also, self.serving(bucket)
             self._tables[key] = quorum.Table(
                 targets.n,
                 view.me,
@@ -473,7 +490,9 @@ class Routes:
                 self.asked(bucket, also).tobytes() if also else None,
                 bytes([min(site, quorum.SITES_MAX - 1) for site in view.sites]),
                 updaters,
-                *[one.packed() for one in (serving.quorums if serving else ())],
+                serving.quorums[0].packed() if serving else None,
+                serving.quorums[1].packed() if serving and also else None,
+                serving.reads.packed() if serving else None,
             )
         return self._tables[key]
 

@@ -11,6 +11,7 @@ a policy's ranking. Nodes are numbered as in the view. A table has one row per p
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
 | Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
 | Which replies make a ``local`` quorum? | ``local_quorums``, ``joint_quorums`` |
+| Which ``local`` quorums may miss acknowledged writes? | ``is_substitute``, ``all_voters`` |
 | Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
 | Which replica passes writes on within a remote site? | ``by_relay`` |
@@ -303,12 +304,26 @@ def joint_quorums(
     is_voting = mask_of(targets.nodes, voters)[targets.primaries]
     costs = np.where(is_voting, np.array(ranks)[targets.primaries], _LAST)
     is_current = (costs == costs.min(axis=1)[:, None]) & ~mask_of(targets.nodes, stale)[targets.primaries]
+    return all_voters(targets, local, voters, ~is_current.any(axis=1))
+
+
+def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId], rows: Mask) -> LocalQuorums:
+    """Extend the quorums of some partitions to all voting primaries, unless these are too few."""
+    is_voting = mask_of(targets.nodes, voters)[targets.primaries]
     counts = is_voting.sum(axis=1)
-    is_joint = ~is_current.any(axis=1) & (counts >= local.needs)
+    is_joint = rows & (counts >= local.needs)
     return local._replace(
         voters=np.where(is_joint[:, None], is_voting, local.voters),
         needs=np.where(is_joint, counts, local.needs),
     )
+
+
+def is_substitute(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
+    """Return a mask of the partitions whose quorum need not intersect the quorums of their first site."""
+    costs = np.array(ranks)[targets.primaries]
+    first = np.take_along_axis(targets.primaries, costs.argmin(axis=1)[:, None], axis=1)[:, 0]
+    is_elsewhere: Mask = sites_of(targets, first) != sites
+    return is_elsewhere | local.is_sloppy
 
 
 def nearest_quorums(targets: Targets) -> LocalQuorums:

@@ -12,8 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-import msgspec
-
 from sadik.comms.links import Links
 from sadik.comms.messages import MESSAGE_CHARACTERS_MAX, Kind, decoded, encode
 from sadik.comms.peers import Peers
@@ -21,7 +19,6 @@ from sadik.config import ClusterConfig
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId, node_of
-from sadik.kernels import digest
 from sadik.members.membership import Membership
 from sadik.members.persistence import reading
 from sadik.members.view import View
@@ -29,16 +26,18 @@ from sadik.node.background import wait_all
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.coordinator.batches import Batches
 from sadik.node.coordinator.flight import Flight
-from sadik.node.coordinator.routing import Choice, Mode, Routes, mode_of
+from sadik.node.coordinator.routing import Choice, Mode, Routes
 from sadik.node.coordinator.waking import PROBE, TICK_NS, Waking
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.load import LoadMonitor
 from sadik.node.quorums.selection import mask_of
 from sadik.node.repair.hints import HintStore
-from sadik.node.takeover.absence import OVERLOADED, SLOW, SUSPECTED
+from sadik.node.takeover.absence import SLOW, SUSPECTED
 from sadik.node.takeover.agreement import Change, passing_over
 from sadik.node.takeover.conflicts import EarlierUpdates
+from sadik.node.takeover.fitness import Fitness, Refill
 from sadik.node.takeover.messages import Terms, ToldView
+from sadik.node.takeover.modes import BucketModes
 from sadik.node.takeover.reachability import distances_to_report
 from sadik.node.takeover.scopes import Scope, SiteScope, Situation
 from sadik.node.takeover.stand_ins import StandIns
@@ -107,14 +106,10 @@ class Takeover:
         self._members, self._peers, self._links, self._store = members, peers, links, store
         self._me, self._health, self._now_ns = batches.node, batches.health, batches.now_ns
         self._patience_ns, self._timeout_ns = config.takeover_ms * _MS, config.peer_timeout_ms * _MS
-        self._backdating, self._load, self._is_slow = backdating, load, False
+        self._backdating, self._load, self._fitness = backdating, load, Fitness(batches, load)
         self._loop, self._waking = asyncio.get_running_loop(), waking
         self._view = view = batches.view
-        self._modes: dict[bytes, Mode] = {}
-        self._stamps: dict[bytes, int] = {}
-        self._modes_digest = 0
-        for name in buckets.by_name:
-            self._note_mode(name)
+        self._modes = BucketModes(buckets)
         self._earlier = EarlierUpdates(batches, peers, self._update)
         self._cluster = self._open(Scope, stored.get(EPOCHS), is_shared=not view.alone)
         self._site = self._open(SiteScope, stored.get(SITE_EPOCHS), is_shared=len(view.site_names) > 1)
@@ -132,7 +127,7 @@ class Takeover:
         self._ticked_ns = self._first_link_ns = self._now_ns()
         self._woke_ns = self._ticked_ns - self._timeout_ns
         self._is_settled = self._is_updating = self._is_stale = self._is_stopped = False
-        self._is_refilling, self._stays_fit, self._work = False, False, 0
+        self._work = 0
         links.take_view = self._on_told
         self._health.on_change.subscribe(self._update)
         self.on_health: Listeners[[Collection[NodeId], Collection[NodeId]]] = Listeners()
@@ -146,7 +141,8 @@ class Takeover:
             epochs = {} if stored is None else decoded(stored, Terms).epochs
         view = self._view
         epochs = passing_over(epochs, [self._me] * (view.me >= 0 and is_shared))
-        terms, choice = Terms(epochs, view.layout.mark, self._modes_digest), Choice(view, modes=self._modes)
+        terms = Terms(epochs, view.layout.mark, self._modes.digest)
+        choice = Choice(view, modes=self._modes.by_name)
         return kind(self._me, terms, choice, self._earlier, self._patience_ns, self._now_ns())
 
     def stop(self) -> None:
@@ -203,6 +199,16 @@ class Takeover:
         # The routes must not change while a batch is being sent.
         self._loop.call_soon(self._update)
 
+    def must_compare(self) -> bool:
+        """Return True if this node stands in for unavailable replicas, and has not run anti-entropy since."""
+        routes = self._batches.routes
+        servings = (routes.serving(self._buckets.get(name)) for name in self._modes.by_name)
+        return any(serving and serving.is_unverified for serving in servings)
+
+    def note_compared(self) -> None:
+        self.stand_ins.is_compared = True
+        self._update()
+
     def ready_to_return(self) -> set[NodeId]:
         """Return the fit nodes for which no hints wait. A hand-over needs this node to reach all others."""
         choice = self._site.agreement.choice
@@ -229,19 +235,20 @@ class Takeover:
         self._update()
 
     def on_bucket(self, name: bytes) -> None:
-        if self._note_mode(name):
+        if self._modes.update(name):
             self._update()
 
     def on_refill(self, *, is_under_way: bool) -> None:
         """This node has lost its data, or has all of it again."""
-        self._is_refilling = is_under_way
-        self._stays_fit &= is_under_way
+        if is_under_way == (self._fitness.refill is Refill.NONE):
+            self._fitness.refill = Refill.ALL if is_under_way else Refill.NONE
         self._update()
 
     def before_drop(self, caches: Collection[bytes]) -> None:
         """Keep serving this site while only caches are refilled, because other sites may lack its writes."""
-        is_local = any(self._modes.get(name, Mode()).is_local for name in caches)
-        self._stays_fit = (self._stays_fit or not self._is_refilling) and not is_local
+        is_local = any(self._modes.by_name.get(name, Mode()).is_local for name in caches)
+        if self._fitness.refill is not Refill.ALL:
+            self._fitness.refill = Refill.ALL if is_local else Refill.CACHES
         self._update()
 
     def on_tick(self, now_ns: int) -> None:
@@ -249,10 +256,10 @@ class Takeover:
         self._ticked_ns, self._work = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
         is_anyone_out = any(one.agreement.choice.passed_over or one.is_passed_over for one in self._scopes)
-        self._compare_speed()
+        self._fitness.compare_speed(len(self._agreement.told))
         has_news = (
             self._is_stale
-            or self._is_slow
+            or self._fitness.is_slow
             or self._site.lags
             or (self._told and not all(node in self._hints.waiting for node in self._told.hinted))
             or self._batches.overload()
@@ -264,15 +271,6 @@ class Takeover:
         self._links.flush_view()
         if self._overdue:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
-
-    def _compare_speed(self) -> None:
-        """A starved node is slow if most of its peers keep up. So a busy cluster demotes nobody."""
-        load = self._load
-        self._is_slow = load.is_starved and (
-            self._is_slow or 2 * len(load.busy_peers) < len(self._agreement.told)
-        )
-        if self._is_slow:
-            load.note("slow_node")
 
     def _note_stall(self, now_ns: int) -> None:
         """Note that the next tick is late, because this process has stood still."""
@@ -325,28 +323,6 @@ class Takeover:
         else:
             self._is_stale = True
             self._peers.before_next_messages(self._update)
-
-    def _note_mode(self, name: bytes) -> bool:
-        """Note how a bucket chooses its coordinators; True if that has changed."""
-        bucket = self._buckets.get(name)
-        mode = mode_of(bucket)
-        if mode == self._modes.get(name) and (mode is None or bucket.stamp == self._stamps[name]):
-            return False
-        self._modes_digest ^= self._digest_of(name)
-        # Earlier choices keep the old table.
-        self._modes = {one: known for one, known in self._modes.items() if one != name}
-        if mode is not None:
-            self._modes[name], self._stamps[name] = mode, bucket.stamp
-        self._modes_digest ^= self._digest_of(name)
-        return True
-
-    def _digest_of(self, name: bytes) -> int:
-        if name not in self._modes:
-            return 0
-        # Version 0.4.0 must get the same digest, and knows only these two modes. The stamp tells the rest.
-        mode = "one" if self._modes[name].updates == "one" else "anywhere"
-        facts = msgspec.msgpack.encode((name, mode, self._stamps[name]))
-        return int.from_bytes(digest.digest(facts)[:7], "big")
 
     # The next view.
 
@@ -426,15 +402,15 @@ class Takeover:
             reached=[node for node in up if node not in self._overdue],
             is_silent=self.is_silent,
             is_last_primary=self._is_last_primary,
-            modes=self._modes,
-            modes_digest=self._modes_digest,
+            modes=self._modes.by_name,
+            modes_digest=self._modes.digest,
             linking_ns=linking_ns,
             grace_ns=self._patience_ns + 3 * slowest_ns,
             is_linking=bool(up) and now_ns - self._first_link_ns < linking_ns,
             is_sure=now_ns - self._woke_ns > self._timeout_ns,
-            own_reason=self._own_reason,
+            own_reason=self._fitness.reason,
             is_behind=is_hinted or not (self.is_complete() and self.is_warm()),
-            is_refilling=self._is_refilling and not self._stays_fit,
+            is_refilling=self._fitness.refill is Refill.ALL,
             degraded=self._degraded(),
         )
 
@@ -493,11 +469,6 @@ class Takeover:
         return frozenset(others + [self._me] * self._is_degraded)
 
     @property
-    def _own_reason(self) -> str:
-        """The reason why this node should step aside, or ``""``."""
-        return self._health.reason or (OVERLOADED if self._batches.overload() else SLOW * self._is_slow)
-
-    @property
     def _is_degraded(self) -> bool:
         """A stopping node counts as degraded once it has ended its updates and stepped aside."""
         return self._health.trouble is not None or (self._health.is_stopping and self.is_passed_over)
@@ -536,7 +507,7 @@ class Takeover:
             is_busy=self._load.is_busy,
             marks=self.stand_ins.marks if self.stand_ins.is_enabled else None,
             yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
-            refills_caches=self._is_refilling and self._stays_fit,
+            refills_caches=self._fitness.refill is Refill.CACHES,
         )
         if told != self._told:
             self._told = told
@@ -562,10 +533,12 @@ class Takeover:
     ) -> Routes:
         agreement, told = scope.agreement, self._agreement.told
         refilling = [node for node in now.reached if node in told and told[node].lacks_data]
-        refilling += [self._me] * self._is_refilling
+        refilling += [self._me] * (self._fitness.refill is not Refill.NONE)
         unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
         # The shift keeps equal tags of the two scopes from cancelling out.
         tag = agreement.tag ^ (0 if site is None else site.tag >> 1)
+        is_site = scope is self._site
+        has_outage = is_site and (now.down or agreement.choice.unfit)
         return Routes(
             agreement.choice,
             agreement.earlier,
@@ -577,6 +550,8 @@ class Takeover:
             frozenset(refilling),
             len({*map(node_of, unreached)}),
             site,
+            responsive=frozenset([self._me, *now.reached] if has_outage else ()),
+            is_compared=is_site and self.stand_ins.is_compared,
         )
 
     def retry_held(self) -> None:

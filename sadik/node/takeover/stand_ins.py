@@ -3,6 +3,10 @@
 Quorums of different sites do not intersect. So a node that writes while its routes skip a site *marks* the
 skipped primaries as stale, stores its marks, and reports them in its view. Only a hand-over in which this
 node takes part removes them (``node/keyspace/failback.py``); no timer or link does.
+
+The stand-in may itself lack writes that another site has. So its reads include the primaries of all sites
+until it has run anti-entropy with them (``node/keyspace/stand_in_repair.py``). Any change of the available
+nodes voids that comparison.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from sadik.comms.messages import Packed, decoded, encode
+from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, StorageError
 from sadik.ids import NodeId
 from sadik.members.persistence import reading
@@ -36,6 +41,8 @@ class StandIns:
         marks: This node's own marks.
         unmarked: By bucket, the primaries that the next write will mark.
         bypassed: By bucket, the stale nodes that this node's routes avoid.
+        is_compared: ``Routes.is_compared``.
+        on_change: Called when the available nodes, the layout or the buckets' modes have changed.
     """
 
     def __init__(
@@ -53,6 +60,9 @@ class StandIns:
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
         self._me, self._buckets, self._told, self._store = me, buckets, told, store
         self._routed_by: tuple[Choice, Marks, bool] | None = None
+        self._availability: object = None
+        self.is_compared = False
+        self.on_change: Listeners[[]] = Listeners()
 
     @property
     def _has_old_peer(self) -> bool:
@@ -86,11 +96,16 @@ class StandIns:
 
     def note_routes(self, choice: Choice) -> None:
         """Find the primaries that the site's current choice of coordinators skips."""
+        view, unlinked = choice.view, choice.missing | choice.topology.indirect
+        availability = view.layout.mark, view.up, unlinked, choice.unfit, choice.modes
+        if availability != self._availability:
+            self._availability, self.is_compared = availability, False
+            self.on_change()
         is_on = self.is_enabled and not self._has_old_peer
         if (choice, self.marks, is_on) == self._routed_by:
             return
         self._routed_by, self.unmarked = (choice, self.marks, is_on), {}
-        if not is_on or (all(choice.view.up) and not choice.unfit):
+        if not is_on or (all(view.up) and not choice.unfit):
             return
         rules = {name: choice.rule(self._buckets.get(name)) for name in choice.modes}
         skipped = {rule: choice.skipped(rule) for rule in set(rules.values())}

@@ -290,6 +290,32 @@ class Faults:
             await self._past_timeouts(rng)
         return bool(paths)
 
+    async def lose_home(self, rng: random.Random) -> bool:
+        """Let one of three sites lag behind the home of the tickets, and then cut the home off.
+
+        No tickets are drawn just before that, so the third site has all of them and none may be lost.
+        """
+        trial, sites = self._trial, self._trial.sites
+        homes = [
+            bucket.properties.get("home") for bucket in trial.plan.buckets if "tickets" in bucket.workloads
+        ]
+        if trial.plan.sites < 3 or not homes:
+            return False
+        # The first by name is the home's successor.
+        (lagging,) = rng.choices(sorted({*sites.values()} - {homes[0]})[:2], (3, 1))
+        around = [path for path in permutations(sites, 2) if [*map(sites.get, path)].count(homes[0]) == 1]
+        partial = [path for path in around if lagging in map(sites.get, path)]
+        with self._outages.during(partial), self._cut(partial):
+            await trial.wait(2)
+            await self._past_timeouts(rng)
+            trial.holds_tickets = True
+            await trial.wait(1)
+            with self._outages.during(around), self._cut(around):
+                trial.holds_tickets = False
+                await trial.wait(rng.choice((1, 4)))
+                await self._past_timeouts(rng)
+        return True
+
     async def thin_link(self, rng: random.Random) -> bool:
         """Take most of the bandwidth between sites away. Links may then time out."""
         with self._outages.during(paths := self._between_sites(rng)):

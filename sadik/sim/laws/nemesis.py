@@ -46,6 +46,7 @@ ACTS: Final = {
     "restore": 3,
     "repair": 1,
     "cut_site": 0,
+    "lose_home": 0,
     "thin_link": 0,
     "move_home": 0,
     "cpu_quota": 0,
@@ -223,7 +224,7 @@ class Nemesis(Faults):
             if self._loser:
                 self._outages.note_loss()
         trial.severed.close(trial.now_ms())
-        if act.kind == "cut_site" and not trial.troubled.is_open:
+        if act.kind in ("cut_site", "lose_home") and not trial.troubled.is_open:
             trial.severed.open(trial.now_ms())
         trial.troubled.open(trial.now_ms())
         if act.kind in _MUTING:

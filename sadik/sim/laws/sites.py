@@ -36,7 +36,9 @@ def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         properties: dict[str, Any] = {"n": dict.fromkeys(sites, 2), "home": rng.choice(sites)}
         properties |= _LOCAL if rng.random() < 0.9 else {"consistent": True}
         buckets.append(BucketPlan("desk", ("tickets",), properties=properties))
-        episodes.insert(0, Episode((Act("cut_site", 0, rng.getrandbits(30)),), settles=rng.random() < 0.7))
+        seed = rng.getrandbits(30)
+        act = Act("lose_home" if plan.sites > 2 and seed % 2 else "cut_site", 0, seed)
+        episodes.insert(0, Episode((act,), settles=rng.random() < 0.7))
     return replace(plan, buckets=tuple(buckets), episodes=tuple(episodes))
 
 

@@ -73,8 +73,9 @@ class Trial:
         split: The periods in which even an update may miss another one, because fallbacks may answer for most
             of a key's primaries, or a replica has lost its data.
         strayed: By bucket with ``local`` quorums, the periods in which those may not intersect.
-        severed: The periods in which a cut between sites, or its end, is the only fault. No site fails over
-            after such a period has begun, so a client that stays with its node sees all its writes since.
+        severed: The periods in which a cut between sites, or its end, is the only fault. Each site that takes
+            over can reach the writes of the period, so a client that stays with its node sees all its own.
+        holds_tickets: The clients of ``tickets`` wait, so that their writes reach the connected sites.
         sites: The site of each machine; empty without sites.
         leavers: The nodes that have been told to leave the layout at any time.
         muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
@@ -97,7 +98,7 @@ class Trial:
         self.tell = tell
         self.secret = SECRET if plan.has_users else None
         self.ports: dict[str, Ports] = {}
-        self.is_over = False
+        self.is_over = self.holds_tickets = False
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.muted, self.severed = Periods(), Periods()

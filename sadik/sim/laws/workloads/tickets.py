@@ -29,8 +29,9 @@ class Tickets(Workload):
     async def _draw(self, node: str, client: Client) -> None:
         trial, calls = self.trial, self._calls[node]
         while not trial.is_over:
-            call = await client(self.rng.choice(("INCR", "INCR", "GET")), f"ticket:{node}", node=node)
-            calls.append(call)
+            if not trial.holds_tickets:
+                command = self.rng.choice(("INCR", "INCR", "GET"))
+                calls.append(await client(command, f"ticket:{node}", node=node))
             # A site is stale for only a few round trips after its links return.
             await trial.idle(self.rng.uniform(0, 0.1 if trial.severed.is_open else 1 + len(calls) / 100))
 

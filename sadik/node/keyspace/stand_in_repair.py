@@ -1,0 +1,42 @@
+"""Runs anti-entropy at a node that serves keys in place of unavailable replicas.
+
+Until a round succeeds, the node's ``local`` reads include all sites (``node/takeover/stand_ins.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from sadik.env.backoff import Backoff
+from sadik.node.background import BackgroundWorker
+from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.takeover.service import Takeover
+
+_SETTLE_S: Final = 1.0
+"""The delay before a round. Nodes of a site fail and return one by one, and each change voids a round."""
+_ROUND_MS: Final = 600_000
+_RETRIES: Final = Backoff(1000, 15_000)
+
+
+class StandInRepair(BackgroundWorker):
+    """Compares this node with all live replicas after each change of the available nodes, if it stands in."""
+
+    def __init__(self, takeover: Takeover, exchange: Exchanges) -> None:
+        super().__init__("stand-in repair")
+        self._takeover, self._exchange = takeover, exchange
+        self._changed = asyncio.Event()
+        takeover.stand_ins.on_change.subscribe(self._changed.set)
+
+    async def _run(self) -> None:
+        while True:
+            self._changed.clear()
+            await asyncio.sleep(_SETTLE_S)
+            failures = 0
+            while not self._changed.is_set() and self._takeover.must_compare():
+                if not await self._exchange.compare_with_live(_ROUND_MS):
+                    failures += 1
+                    await asyncio.sleep(_RETRIES.after(failures) / 1000)
+                elif not self._changed.is_set():
+                    self._takeover.note_compared()
+            await self._changed.wait()

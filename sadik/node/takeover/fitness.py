@@ -1,0 +1,44 @@
+"""This node's fitness to coordinate: its health, its speed, and the data that it is refilling."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from sadik.node.coordinator.batches import Batches
+from sadik.node.load import LoadMonitor
+from sadik.node.takeover.absence import OVERLOADED, SLOW
+
+
+class Refill(Enum):
+    """The data that this node has lost, and is copying from the other replicas."""
+
+    NONE = 0
+    CACHES = 1
+    """Only caches without ``w=local``. The node keeps serving its site, whose writes other sites may lack."""
+    ALL = 2
+
+
+class Fitness:
+    """Decides whether this node should step aside.
+
+    Attributes:
+        is_slow: This node is starved of CPU time while most of its peers keep up.
+    """
+
+    def __init__(self, batches: Batches, load: LoadMonitor) -> None:
+        self.refill = Refill.NONE
+        self.is_slow = False
+        self._batches, self._load = batches, load
+
+    @property
+    def reason(self) -> str:
+        """The reason why this node should step aside, or ``""``."""
+        batches = self._batches
+        return batches.health.reason or (OVERLOADED if batches.overload() else SLOW * self.is_slow)
+
+    def compare_speed(self, peer_count: int) -> None:
+        """Update ``is_slow``. A cluster in which most nodes are busy demotes none of them."""
+        load = self._load
+        self.is_slow = load.is_starved and (self.is_slow or 2 * len(load.busy_peers) < peer_count)
+        if self.is_slow:
+            load.note("slow_node")

@@ -1,0 +1,47 @@
+"""The routing modes of all buckets, and the digest by which nodes compare them."""
+
+from __future__ import annotations
+
+import msgspec
+
+from sadik.kernels import digest
+from sadik.node.buckets.registry import BucketRegistry
+from sadik.node.coordinator.routing import Mode, mode_of
+
+
+class BucketModes:
+    """Tracks the buckets that do not choose their coordinators in the default way.
+
+    Attributes:
+        by_name: Each change makes a new dict, because earlier choices of coordinators keep the old one.
+        digest: ``Terms.buckets``.
+    """
+
+    def __init__(self, buckets: BucketRegistry) -> None:
+        self.by_name: dict[bytes, Mode] = {}
+        self.digest = 0
+        self._buckets = buckets
+        self._stamps: dict[bytes, int] = {}
+        for name in buckets.by_name:
+            self.update(name)
+
+    def update(self, name: bytes) -> bool:
+        """Read a bucket's properties again. Returns True if its mode may have changed."""
+        bucket = self._buckets.get(name)
+        mode = mode_of(bucket)
+        if mode == self.by_name.get(name) and (mode is None or bucket.stamp == self._stamps[name]):
+            return False
+        self.digest ^= self._digest_of(name)
+        self.by_name = {other: known for other, known in self.by_name.items() if other != name}
+        if mode is not None:
+            self.by_name[name], self._stamps[name] = mode, bucket.stamp
+        self.digest ^= self._digest_of(name)
+        return True
+
+    def _digest_of(self, name: bytes) -> int:
+        if name not in self.by_name:
+            return 0
+        # Version 0.4.0 must get the same digest, and knows only these two modes. The stamp tells the rest.
+        mode = "one" if self.by_name[name].updates == "one" else "anywhere"
+        packed = msgspec.msgpack.encode((name, mode, self._stamps[name]))
+        return int.from_bytes(digest.digest(packed)[:7], "big")
