@@ -57,5 +57,5 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
         limit,
     )
     relay = BackupRelay(node.peers, node.members.present, checkpoints, restoring)
-    config = ConfigRestorer(node.users, node.settings, node.sync, has_secret=resp.logins.wanted)
+    config = ConfigRestorer(node, node.users, node.settings, has_secret=resp.logins.wanted)
     return Backups(checkpoints, restoring, lines, node.administration.processes, relay, config)

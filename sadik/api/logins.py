@@ -20,10 +20,11 @@ import hmac
 import logging
 import re
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -76,6 +77,7 @@ class Logins:
         old_secret: A second valid secret, while ``secret`` replaces it.
         stamp: Returns a stamp for a change, higher than all earlier ones.
         durable: Waits until the write with a ticket is as durable as the sync mode promises.
+        changing: ``Membership.changing``.
         compute: Runs long computations beside the event loop, as ``Worker.compute``.
         pause: Waits some seconds, as ``asyncio.sleep``.
     Attributes:
@@ -91,6 +93,7 @@ class Logins:
         entropy: Entropy,
         stamp: Callable[[], int],
         durable: Callable[[int], Awaitable[None]],
+        changing: Callable[[UserRegistry, bytes], AbstractAsyncContextManager[None]],
         compute: Callable[[Work, Done], None],
         registry: Registry,
         pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -105,6 +108,7 @@ class Logins:
         self._entropy = entropy
         self._stamp = stamp
         self._durable = durable
+        self._changing = changing
         self._compute = compute
         self._pause = pause
         self._key = entropy.random_bytes(_KEY_BYTES)
@@ -253,12 +257,20 @@ class Logins:
         return salt + await self._slow(password, salt, _PASSES) + bytes([_PASSES])
 
     async def store(self, account: Account) -> None:
-        """Add or replace a user; gossip tells the other nodes.
+        """Add, replace or remove a user at this node.
 
         Raises:
             InvalidRequest, LimitReached, StorageError: ``UserRegistry.put`` has failed.
         """
         await self._durable(self.users.put(msgspec.structs.replace(account, stamp=self._stamp())))
+
+    async def change(self, known: Account, changes: Mapping[str, Any]) -> None:
+        """Change some fields of a user's current record at this node. Raises as ``store``."""
+        await self._durable(self.users.change(known, self._stamp(), changes))
+
+    def changing(self, name: str) -> AbstractAsyncContextManager[None]:
+        """Exchange a user's record with the other nodes, before and after a block that changes it."""
+        return self._changing(self.users, name.encode())
 
     def draw(self) -> tuple[str, bytes]:
         """A new random password or token, and the digest under which a token is stored."""

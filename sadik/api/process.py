@@ -156,6 +156,7 @@ async def assemble(
         node.users,
         stamp=lambda: node.store.stamp_above(0),
         durable=node.sync.durable,
+        changing=node.members.changing,
         clock=clock,
         entropy=entropy,
         compute=worker.compute,

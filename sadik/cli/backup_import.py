@@ -80,7 +80,7 @@ def import_backup(
                 "nothing was written. `sadik verify` shows the damage, and --force imports what is readable"
             )
         if target == bucket.name and escape(target) not in known and not dry_run:
-            set_bucket(session, bucket)
+            set_bucket(session, bucket, creates=True)
         run = _BackupImport(session, contents, bucket, target, matches)
         if dry_run:
             run.preview()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from itertools import chain, cycle
 from typing import Any, Final
@@ -13,7 +14,7 @@ import click
 import msgspec
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
-from sadik.api.http.bodies import decode_properties, properties_document
+from sadik.api.http.bodies import ONLY_UNSET_HEADER, decode_properties, properties_document
 from sadik.api.http.paths import escape
 from sadik.backup.directory import origin_of
 from sadik.backup.merging import Merged, hinted_packets
@@ -264,17 +265,24 @@ def half_converted(buckets: BucketRegistry, names: Iterable[bytes] = ()) -> Iter
 
 
 def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
+    existing = set(session.remote.get("/v1/buckets")["buckets"])
     for name in buckets.listed():
-        set_bucket(session, buckets.get(name))
+        # A removed bucket stays removed, unless it was strongly consistent: its deleted keys are restored.
+        set_bucket(
+            session, buckets.get(name), creates=buckets.is_exact(name) and escape(name) not in existing
+        )
 
 
-def set_bucket(session: CliSession, bucket: Bucket) -> None:
-    """Give a bucket the properties of the backup, if it still has the defaults.
+def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
+    """Give a bucket the properties of the backup, unless the cluster has set its own.
 
     The cluster may refuse some, for example if it has other sites.
 
     A bucket gets the placement and the kind of the backup only while it has no keys, because its clients may
     rely on the present ones.
+
+    Args:
+        creates: The bucket does not exist, and gets the properties even if it was removed.
     """
     name, wanted = bucket.name, bucket.properties
     if wanted == BucketProperties():
@@ -287,16 +295,21 @@ def set_bucket(session: CliSession, bucket: Bucket) -> None:
     refusal = (
         f"bucket {escape(name)} {otherwise}: it has keys here" if placed and _has_keys(session, name) else ""
     )
+    change = partial(_change, session, name, only_unset=not creates)
     if not (refusal and "consistent" in placed):
-        _set_ordinary(session, name, wanted, known)
+        _set_ordinary(session, name, wanted, known, change)
     if refusal:
         session.note(refusal, "yellow")
     elif placed:
-        _change(session, name, placed, otherwise)
+        change(placed, otherwise)
 
 
 def _set_ordinary(
-    session: CliSession, name: bytes, wanted: BucketProperties, known: BucketProperties
+    session: CliSession,
+    name: bytes,
+    wanted: BucketProperties,
+    known: BucketProperties,
+    change: Callable[[Document, str], None],
 ) -> None:
     ordinary, own = _without_placement(wanted), _without_placement(known)
     if own == BucketProperties() != ordinary:
@@ -304,9 +317,9 @@ def _set_ordinary(
         document = properties_document(ordinary)
         # A cluster that lacks the resolver or the home site must still get the other properties.
         optional = {one: document.pop(one) for one in ("resolver", "home") if one in document}
-        _change(session, name, document, f"{verb} the default properties")
+        change(document, f"{verb} the default properties")
         for one, value in optional.items():
-            _change(session, name, {one: value}, f"stays without its {one}")
+            change({one: value}, f"stays without its {one}")
     elif ordinary not in (own, BucketProperties()):
         session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
 
@@ -328,16 +341,18 @@ def _has_keys(session: CliSession, name: bytes) -> bool:
         query["cursor"] = page["cursor"]
 
 
-def _change(session: CliSession, name: bytes, document: Document, otherwise: str) -> None:
+def _change(
+    session: CliSession, name: bytes, document: Document, otherwise: str, *, only_unset: bool
+) -> None:
     """Change the properties of a bucket. If the cluster refuses, print a warning with ``otherwise``.
 
     A bucket that has got another N moves data, and the cluster refuses some changes until that is over.
     """
     path, body = f"/v1/buckets/{escape(name)}", msgspec.json.encode(document)
+    headers = _JSON | {ONLY_UNSET_HEADER: "true"} if only_unset else _JSON
     for is_last in (False, True):
         try:
-            session.remote.ask("PATCH", path, headers=_JSON, body=body, timeout_s=CONVERSION_S)
-            return
+            reply = session.remote.ask("PATCH", path, headers=headers, body=body, timeout_s=CONVERSION_S)
         except RemoteError as error:
             if error.status != 400:
                 raise
@@ -345,6 +360,14 @@ def _change(session: CliSession, name: bytes, document: Document, otherwise: str
                 session.note(f"bucket {escape(name)} {otherwise}: {error}", "yellow")
             else:
                 asyncio.run(_wait_for_moves(session.remote))
+        else:
+            result = session.remote.parsed(reply)
+            if kept := [
+                key for key, value in document.items() if (result.get(key) or None) != (value or None)
+            ]:
+                text = f"bucket {escape(name)} does not get the backup's {', '.join(kept)}"
+                session.note(f"{text}: it has been changed or removed in this cluster", "yellow")
+            return
 
 
 async def _wait_for_moves(remote: Remote) -> None:

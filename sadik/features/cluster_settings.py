@@ -1,6 +1,7 @@
 """Settings that hold for the whole cluster, in a table that gossip shares.
 
-The table is one value in the engine's system table. Of two values of a setting the later one wins.
+The table is one value in the engine's system table. Each setting has its own timestamp, and the later value
+wins (``members/metadata.py``).
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ from typing import Annotated, Final
 
 import msgspec
 
-from sadik.comms.endpoint import Endpoint
 from sadik.comms.messages import Kind, Name, Packed, Unsigned, decoded, encode
 from sadik.env.listeners import Listeners
 from sadik.errors import LimitReached, ProtocolError
@@ -20,7 +20,6 @@ from sadik.node.node import Node
 from sadik.storage.engine import Engine
 
 _RECORD: Final = b"settings"
-_TIMEOUT_MS: Final = 1000
 _SETTINGS_MAX: Final = 64
 _Value = Annotated[str, msgspec.Meta(max_length=1024)]
 
@@ -61,14 +60,8 @@ class ClusterSettings:
         self._node, self._engine = node, node.engine
         self._settings: dict[str, tuple[int, str]] = {}
         self._keep(stored_settings([self._engine]).settings)
-        self._endpoint = Endpoint(
-            node.peers,
-            Kind.SETTINGS,
-            bytes,
-            bytes,
-            lambda peer, table: bytes((self.merge(table),)),
-            timeout_ms=_TIMEOUT_MS,
-        )
+        # Versions before 0.7.0 push their changes with this message.
+        node.peers.serve(Kind.SETTINGS, lambda peer, table: bytes((self.merge(table),)))
         node.members.share(self)
         self.on_change.subscribe(node.members.local_change)
 
@@ -78,8 +71,9 @@ class ClusterSettings:
 
     async def change(self, name: str, value: str) -> None:
         """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
-        changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
-        await self._publish({name: (changed_ms, value)})
+        async with self._node.members.changing(self, name.encode()):
+            changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
+            await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
 
     async def add_missing(self, values: Mapping[str, str]) -> list[str]:
         """Set the settings that nobody has set, so that any change wins over them. Returns their names."""
@@ -87,12 +81,8 @@ class ClusterSettings:
         if len(self._settings | missing) > _SETTINGS_MAX:
             raise LimitReached(f"a cluster has at most {_SETTINGS_MAX} settings")
         if missing:
-            await self._publish(missing)
+            await self._node.sync.secure(self._store(self._settings | missing))
         return [*missing]
-
-    async def _publish(self, changes: dict[str, tuple[int, str]]) -> None:
-        await self._node.sync.secure(self._store(self._settings | changes))
-        await self._endpoint.ask_all(self._node.members.linked(), self.export())
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """The whole table, for ``merge`` on another node."""

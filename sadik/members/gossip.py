@@ -21,6 +21,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple, Protocol
 
+import msgspec
+
 from sadik.comms.messages import Packed, Unsigned, encode
 from sadik.errors import ProtocolError, StorageError
 from sadik.ids import NodeId
@@ -69,6 +71,7 @@ class GossipMessage(Packed, frozen=True):
         wall_ms: The sender's wall clock.
         retired: Always false.
         proofs: ``ProofRecord.told``.
+        wanted: The key of a record that the reply must include, because the sender is changing it.
     """
 
     unused: dict[str, bytes]
@@ -79,6 +82,7 @@ class GossipMessage(Packed, frozen=True):
     wall_ms: Unsigned = 0
     retired: bool = False
     proofs: GossipedProofs | None = None
+    wanted: dict[str, bytes] = msgspec.field(default_factory=dict)
 
 
 class GossipResult(NamedTuple):
@@ -104,11 +108,13 @@ class _PeerTables:
     Attributes:
         digests: The digests of its summaries, by table.
         told: ``TableSummary.number`` up to which it has been told.
+        wanted: The records that its last request asks for.
     """
 
     digests: Mapping[str, bytes] = field(default_factory=dict)
     slots: dict[str, bytes] = field(default_factory=dict)
     told: dict[str, int] = field(default_factory=dict)
+    wanted: dict[str, bytes] = field(default_factory=dict)
 
 
 class Gossip:
@@ -132,23 +138,42 @@ class Gossip:
         """Drop the state of gossip with a node, because it may have restarted and lost records."""
         self._known.pop(node, None)
 
-    def message(self, node: NodeId, wall_ms: int = 0, proofs: GossipedProofs | None = None) -> bytes:
-        """Encode a request or reply, with what the node seems to lack."""
+    def message(
+        self,
+        node: NodeId,
+        wall_ms: int = 0,
+        proofs: GossipedProofs | None = None,
+        wanted: Mapping[str, bytes] | None = None,
+    ) -> bytes:
+        """Encode a request or reply, with what the node seems to lack.
+
+        Args:
+            wanted: By table, the key of a record that both nodes send, even if their digests agree.
+        """
         known = self._known.setdefault(node, _PeerTables())
-        exports, slots = {}, {}
+        sent: dict[str, list[bytes]] = {}
+        slots = {}
         for item in self._differing(known):
             name, summary = item.name, item.summary
             if (theirs := known.slots.pop(name, None)) is not None:
                 keys = summary.differing(theirs)
             else:
                 keys = list(islice(summary.since(known.told.get(name, summary.number)), RECORDS_MAX))
-            if keys:
-                exports[name] = item.export(keys)
+            sent[name] = keys
             if theirs is not None or not keys:
                 slots[name] = summary.slots()
             known.told[name] = summary.number
+        wanted = dict(wanted or {})
+        required, known.wanted = known.wanted | wanted, {}
+        exports = {}
+        for item in self._shared:
+            keys, key = sent.get(item.name, []), required.get(item.name)
+            if key is not None and key in item.summary and key not in keys:
+                keys.append(key)
+            if keys:
+                exports[item.name] = item.export(keys)
         sums = {item.name: item.summary.digest() for item in self._shared}
-        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, False, proofs))
+        return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, False, proofs, wanted))
 
     def learn(self, node: NodeId, received: GossipMessage) -> GossipResult:
         """Merge a message of another node."""
@@ -164,7 +189,7 @@ class Gossip:
                 rejected.append(f"{item.name}: {error}")
         known = self._known.setdefault(node, _PeerTables())
         is_news = bool(changed) or received.sums != known.digests
-        known.digests, known.slots = received.sums, received.slots
+        known.digests, known.slots, known.wanted = received.sums, received.slots, received.wanted
         differing = self._differing(known)
         for item in self._shared:
             if item not in differing:

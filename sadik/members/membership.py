@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -520,6 +521,22 @@ class Membership:
         """Exchange all shared tables with every linked node now. Nodes that do not answer are skipped."""
         await asyncio.gather(*map(self._gossip_with, self.linked()))
 
+    @asynccontextmanager
+    async def changing(self, table: SharedTable, key: bytes) -> AsyncIterator[None]:
+        """Exchange a record with every linked node before and after a block that changes it.
+
+        So the change starts from all earlier ones, and later ones start from it. Nodes that do not answer
+        are skipped, and merge the record later (``metadata.py``).
+        """
+
+        async def exchange(node: NodeId) -> None:
+            with suppress(SadikError):
+                await self._call(node, CALL_TIMEOUT_MS, {table.name: key})
+
+        await asyncio.gather(*map(exchange, self.linked()))
+        yield
+        await asyncio.gather(*map(exchange, self.linked()))
+
     async def _spread(self) -> None:
         try:
             while self._unspread:
@@ -581,15 +598,17 @@ class Membership:
             self._update_view()
         return True
 
-    async def _call(self, node: NodeId, timeout_ms: int) -> GossipResult:
-        message, asked_ns = self._message(node), self._clock.monotonic_ns()
+    async def _call(
+        self, node: NodeId, timeout_ms: int, wanted: Mapping[str, bytes] | None = None
+    ) -> GossipResult:
+        message, asked_ns = self._message(node, wanted), self._clock.monotonic_ns()
         self._counts["bytes_out"] += len(message)
         reply = await self._peers.call(node, Kind.GOSSIP, message, timeout_ms=timeout_ms)
         self._counts["bytes_in"] += len(reply)
         return self._learn(node, reply, asked_ns)
 
-    def _message(self, node: NodeId) -> bytes:
-        return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.told())
+    def _message(self, node: NodeId, wanted: Mapping[str, bytes] | None = None) -> bytes:
+        return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.told(), wanted)
 
     def _refuse_old_copy(self, node: NodeId, told: GossipedProofs) -> None:
         """Raise InvalidRequest if this node or the other one runs on an old copy of its directory.

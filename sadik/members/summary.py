@@ -45,6 +45,9 @@ class TableSummary:
     def __len__(self) -> int:
         return len(self._changes)
 
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._changes
+
     def put(self, key: bytes, record: bytes) -> None:
         """Note a new or changed record. ``record`` is its encoding for gossip, which includes the key."""
         number = BLAKE3.digest(key)[0]

@@ -19,7 +19,7 @@ from sadik.ids import NodeId
 from sadik.members.node_changes import NodeChanges
 from sadik.members.state import Presence
 from sadik.members.view import View
-from sadik.node.buckets.property_documents import decode_properties, properties_document
+from sadik.node.buckets.property_documents import decode_changes, properties_document, with_changes
 from sadik.node.coordinator.coordinator import DEFAULT_BUCKET, require_bytes
 from sadik.node.directory import DataDirectory
 from sadik.node.environment import Environment
@@ -157,11 +157,14 @@ class EmbeddedNode(Node):
                 f"embedded nodes have no property {unknown[0]}, only {', '.join(_PROPERTIES)}"
             )
         try:
-            document = msgspec.json.encode(changes)
+            document = decode_changes(msgspec.json.encode(changes))
         except TypeError as error:
             raise InvalidRequest(f"properties are numbers, text or a dict: {error}") from None
-        change, known = partial(self._change_properties, bucket, document), self.buckets.properties(bucket)
-        if decode_properties(document, known).n == known.n:
+        change, known = (
+            partial(self._property_changes.change, bucket, document),
+            self.buckets.properties(bucket),
+        )
+        if with_changes(known, document).n == known.n:
             await change()
         else:
             await self._node_changes.retry(change, timeout_ms)
@@ -169,11 +172,6 @@ class EmbeddedNode(Node):
             await self._node_changes.wait_for_rebalancing(timeout_ms)
         await self.members.gossip_with_all()
         return self.properties(bucket=bucket)
-
-    async def _change_properties(self, bucket: bytes, changes: bytes) -> None:
-        known = self.buckets.properties(bucket)
-        if (wanted := self.buckets.completed(bucket, decode_properties(changes, known))) != known:
-            await self._property_changes.set_properties(bucket, wanted)
 
     def _check_call(self, timeout_ms: int = TIMEOUT_MS) -> None:
         if not (isinstance(timeout_ms, int | float) and timeout_ms >= 0):

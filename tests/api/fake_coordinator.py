@@ -19,6 +19,7 @@ from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 from sadik.features.transactions.calls import WriteReply
 from sadik.ids import stamp_at
 from sadik.kernels import versions
+from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.keyspace.messages import BucketPage
 from sadik.node.quorums.options import RequestOptions
@@ -112,6 +113,10 @@ class FakeCoordinator:
         self._fail()
         check_properties(properties)
         self.bucket_properties[bucket] = properties
+
+    async def change(self, bucket: bytes, changes: dict[str, object], *, only_unset: bool) -> None:
+        if not (only_unset and bucket in self.bucket_properties):
+            await self.set_properties(bucket, with_changes(self.properties(bucket), changes))
 
     async def cancel(self, bucket: bytes) -> bool:
         self._fail()

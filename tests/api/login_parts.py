@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from sadik.api.full_node import FullNode
 from sadik.api.logins import Logins
 from sadik.env.clock import Clock, SystemClock
@@ -38,6 +40,7 @@ def logins(
         users,
         stamp=lambda: 0,
         durable=durable if node is None else node.sync.durable,
+        changing=(lambda table, key: nullcontext()) if node is None else node.members.changing,
         clock=clock or SystemClock(),
         # Nodes with one seed would all draw the same passwords and tokens; each run has its own actor.
         entropy=SeededEntropy(1 if node is None else node.store.actor),

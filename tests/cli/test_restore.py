@@ -12,6 +12,7 @@ from sadik.cli.remote import HttpReply, RemoteError
 from sadik.cli.restore import half_converted, set_buckets
 from sadik.ids import NodeId
 from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
+from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
 
@@ -48,8 +49,12 @@ class Cluster:
         if self.has_keys:
             assert not {"consistent", "slots", "tags", "together"} & json.loads(body or "{}").keys()
         if method in ("PUT", "PATCH"):
-            assert headers == {"Content-Type": "application/json"}
-            given = decode_properties(body, self.properties if method == "PATCH" else None)
+            assert headers["Content-Type"] == "application/json"
+            given = (
+                with_changes(self.properties, json.loads(body))
+                if method == "PATCH"
+                else decode_properties(body)
+            )
             given = msgspec.structs.replace(given, slots=given.slots or self.properties.slots)
             given = msgspec.structs.replace(given, tags=given.tags or msgspec.UNSET)
             if given.n == "elsewhere=1":

@@ -235,7 +235,7 @@ def test_the_bytes_of_messages_never_change() -> None:
     name = b"\x81\xa7members"
     gossip = Gossip([table])
     level, health = bytes([LEVEL]), b"\x07\xc2"
-    told = b"\x98\x80\x80" + name + b"\xc4\x10" + fingerprint + b"\x80" + level + health + b"\xc0"
+    told = b"\x99\x80\x80" + name + b"\xc4\x10" + fingerprint + b"\x80" + level + health + b"\xc0\x80"
     assert gossip.message(THERE, 7) == told
 
     # To a node whose slots are all others.

@@ -25,6 +25,7 @@ from tests.features.consistent import (
     test_last_copy,
     test_rare_states,
 )
+from tests.features.operations import test_metadata_changes
 from tests.kernels import test_quorum_sites
 from tests.members import test_levels
 from tests.mutants.mutant import Mutant
@@ -67,6 +68,7 @@ _CLAIMS = _STORIES | {
     for module in (
         test_backpressure,
         test_exclusion,
+        test_metadata_changes,
         test_layout_steps,
         test_pruning,
         test_counts,

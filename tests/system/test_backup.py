@@ -130,6 +130,32 @@ def test_a_flush_after_the_backup_is_told(cluster: Cluster, tmp_path: Path) -> N
     assert cluster[0].request("GET", "/v1/kv/9/1")[0] == 404
 
 
+def test_a_restore_undoes_no_later_change_of_a_bucket(tmp_path: Path) -> None:
+    saved = {
+        "store": {"bytes_max": 300_000, "evict": True},
+        "notes": {"ttl_ms": 3000},
+        "ids": {"consistent": True},
+        "removed": {"ttl_ms": 3000},
+        "locks": {"consistent": True},
+    }
+    with Cluster.form(tmp_path / "cluster", 1) as cluster:
+        node = cluster[0]
+        for name, properties in saved.items():
+            node.document("PATCH", f"/v1/buckets/{name}", properties)
+        sadik(node, "backup", tmp_path / "backup")
+        later = {
+            "store": node.document("PATCH", "/v1/buckets/store", {"bytes_max": None, "evict": False}),
+            "notes": node.document("PUT", "/v1/buckets/notes", {}),
+            "ids": node.document("PATCH", "/v1/buckets/ids", {"consistent": False}),
+        }
+        for name in ("removed", "locks"):
+            assert node.request("DELETE", f"/v1/buckets/{name}")[0] == 204
+        sadik(node, "restore", tmp_path / "backup")
+        assert {name: node.document("GET", f"/v1/buckets/{name}") for name in later} == later
+        assert node.document("GET", "/v1/buckets")["buckets"] == ["ids", "locks", "notes", "store"]
+        assert node.document("GET", "/v1/buckets/locks")["consistent"]
+
+
 def test_the_script_of_the_manual(cluster: Cluster, tmp_path: Path) -> None:
     """It runs several times a day; what is older than a week goes, and what is new since the last is read."""
     page = (Path(__file__).parents[2] / "docs/backup.md").read_text()

@@ -16,6 +16,7 @@ from sadik.client import SyncClient
 from tests.system.cluster_harness import Cluster, ClusterNode, HttpProblem, wait_until
 from tests.system.versions import (
     UPGRADED_TOGETHER,
+    WITH_FAILBACK,
     WITH_GENERATIONS,
     WITH_GROUPS,
     WITH_HOMES,
@@ -213,7 +214,9 @@ def versions_told_later(node: ClusterNode) -> list[str]:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("commit", "version"), [(WITH_HOMES, "0.5.0"), (WITH_GENERATIONS, "0.4.0")])
+@pytest.mark.parametrize(
+    ("commit", "version"), [(WITH_FAILBACK, "0.6.0"), (WITH_HOMES, "0.5.0"), (WITH_GENERATIONS, "0.4.0")]
+)
 def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version: str, tmp_path: Path) -> None:
     """The doctor sees that the upgrade is half done. Afterwards one node is downgraded again."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"])
@@ -234,6 +237,44 @@ def test_nodes_of_a_release_are_upgraded_one_after_another(commit: str, version:
         if commit == WITH_GENERATIONS:
             with pytest.raises(HttpProblem, match="a home need a newer version of Sadik on node n3"):
                 cluster[0].document("PATCH", "/v1/buckets/2", {"home": "default"})
+
+
+@pytest.mark.timeout(1200)
+def test_buckets_and_users_change_through_every_node_during_an_upgrade_and_a_downgrade(
+    tmp_path: Path,
+) -> None:
+    """Anti-entropy runs only between nodes whose bucket tables have equal digests."""
+    cluster, secret = (
+        Cluster(tmp_path / "cluster", 3, options=["--partitions", "16"]),
+        "the secret of all nodes",
+    )
+    (tmp_path / "secret").write_text(secret)
+    for node in cluster.nodes:
+        node.tree, node.secret = built(WITH_FAILBACK), secret
+        node.options += ["--secret-file", str(tmp_path / "secret")]
+    expected: dict[str, int] = {}
+
+    def is_everywhere() -> bool:
+        documents = [node.document("GET", "/v1/buckets/carts") for node in cluster.nodes]
+        documents += [node.document("GET", "/v1/users")["users"][0] for node in cluster.nodes]
+        return all(expected.items() <= document.items() for document in documents)
+
+    with cluster:
+        cluster.start()
+        cluster.join(cluster.nodes[1:])
+        cluster[0].document("POST", "/v1/users", {"action": "add", "name": "ann"})
+        values = iter(range(10**6, 10**7))
+        for replaced, tree in [*((node, None) for node in cluster.nodes), (cluster[0], built(WITH_FAILBACK))]:
+            replace_version(cluster, replaced, tree)
+            assert is_everywhere()
+            for node, field in zip(
+                cluster.nodes, ("bytes_max", "requests_per_second", "bytes_max"), strict=True
+            ):
+                expected[field] = value = next(values)
+                node.document("PATCH", "/v1/buckets/carts", {field: value})
+                node.document("POST", "/v1/users", {"action": "set", "name": "ann", field: value})
+                wait_until(is_everywhere, 10, "all nodes have the change")
+            assert replaced.repair()["complete"]
 
 
 @pytest.mark.timeout(600)

@@ -17,7 +17,7 @@ import pytest
 
 from tests.rdb.samples import connect, contents, fill
 from tests.system.cluster_harness import Cluster, ClusterNode, wait_until
-from tests.system.versions import WITH_GENERATIONS, WITH_GROUPS, WITH_HOMES, built, replace_all
+from tests.system.versions import WITH_FAILBACK, WITH_GENERATIONS, WITH_GROUPS, WITH_HOMES, built, replace_all
 
 pytestmark = pytest.mark.deep
 
@@ -72,7 +72,7 @@ def stored_at(node: ClusterNode) -> dict[object, object]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS, WITH_HOMES])
+@pytest.mark.parametrize("commit", [WITH_GROUPS, WITH_GENERATIONS, WITH_HOMES, WITH_FAILBACK])
 def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str, tmp_path: Path) -> None:
     """They have all types, groups, fields that expire, a bucket that is together, a cache and a placement."""
     cluster = Cluster(tmp_path / "cluster", 3, options=["--partitions", "16", "--placement", "tokens"])
@@ -92,7 +92,7 @@ def test_directories_of_a_release_open_whole_and_take_a_fourth_node(commit: str,
                 client.execute_command("DEL", "text", "set16")
         if commit != WITH_GROUPS:
             assert first.document("PATCH", "/v1/buckets/0", {"together": True})["together"]
-        if commit == WITH_HOMES:
+        if commit in (WITH_HOMES, WITH_FAILBACK):
             assert first.document("PATCH", "/v1/buckets/1", {"home": "default"})["home"] == "default"
         before = stored_at(first)
         assert before["placement"] == "tokens"

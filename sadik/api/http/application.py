@@ -469,10 +469,13 @@ class Application:
         is_change = request.method in ("PUT", "PATCH")
         if is_change:
             body = await self._body(request, self._limits.document_bytes_max, reservation)
-            # The properties are read only now, because they may have changed during the wait for the body.
-            known = self._buckets.properties(target.bucket) if request.method == "PATCH" else None
-            properties = bodies.decode_properties(body, known)
-            await self._bucket_changes.set_properties(target.bucket, properties)
+            if request.method == "PUT":
+                await self._bucket_changes.set_properties(target.bucket, bodies.decode_properties(body))
+            else:
+                only_unset = bodies.is_only_unset(request.headers)
+                await self._bucket_changes.change(
+                    target.bucket, bodies.decode_changes(body), only_unset=only_unset
+                )
         document = bodies.properties_document(self._buckets.properties(target.bucket))
         if not is_change and self._quotas is not None:
             document |= self._quotas.use(b"b" + target.bucket)

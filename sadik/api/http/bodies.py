@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -19,6 +19,7 @@ from sadik.api.http.limits import METADATA_BYTES_MAX
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import CorruptRecord, InvalidRequest, LimitReached
 from sadik.ids import stamp_ms
+from sadik.node.buckets.property_documents import decode_changes as decode_changes
 from sadik.node.buckets.property_documents import decode_document as decode_document
 from sadik.node.buckets.property_documents import decode_properties as decode_properties
 from sadik.node.buckets.property_documents import properties_document as properties_document
@@ -31,6 +32,7 @@ CONTEXT_HEADER: Final = "X-Sadik-Context"
 STAMP_HEADER: Final = "X-Sadik-Stamp-Ms"
 EXPIRES_HEADER: Final = "X-Sadik-Expires-At-Ms"
 READ_HEADER: Final = "X-Sadik-Read"
+ONLY_UNSET_HEADER: Final = "X-Sadik-Only-Unset"
 METADATA_PREFIX: Final = "X-Sadik-Meta-"
 
 _TOKEN: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
@@ -176,3 +178,11 @@ def siblings_multipart(values: Sequence[versions.Value]) -> tuple[bytes, str]:
         pieces += [f"--{boundary}\r\n{head}{length}\r\n".encode(), value.payload, b"\r\n"]
     pieces.append(f"--{boundary}--\r\n".encode())
     return b"".join(pieces), boundary
+
+
+def is_only_unset(headers: Mapping[str, str]) -> bool:
+    """Return True if a change of a bucket must skip the properties that were ever set."""
+    value = headers.get(ONLY_UNSET_HEADER, "false")
+    if value not in ("true", "false"):
+        raise InvalidRequest(f"{ONLY_UNSET_HEADER} must be true or false, not {value[:80]!r}")
+    return value == "true"

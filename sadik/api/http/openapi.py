@@ -245,6 +245,7 @@ def _bucket() -> Json:
             "operationId": "changeProperties",
             "summary": "Change some properties of a bucket",
             "description": "What is left out stays as it is. Unknown members are refused.",
+            "parameters": [_parameter("only_unset")],
             "requestBody": body,
             "responses": changed,
         },
@@ -374,6 +375,10 @@ def _parameters() -> Json:
     return {
         "bucket": path("bucket", _NAME_NOTE + "1 to 255 bytes."),
         "key": path("key", _NAME_NOTE + "1 to 65535 bytes; a bare slash is part of the key."),
+        "only_unset": header(
+            bodies.ONLY_UNSET_HEADER,
+            "`true` skips the properties that anybody has set before, even to their defaults.",
+        ),
         "r": query(
             "r",
             "Replies a read waits for; at most the replicas there are. Or a majority of the copies in the "

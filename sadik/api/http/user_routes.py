@@ -62,38 +62,46 @@ async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
         InvalidRequest: The request is invalid.
     """
     order = decode(body, UserOrder)
-    users = logins.users
-    with conflicts():
-        if not logins.wanted:
+    if not logins.wanted:
+        with conflicts():
             raise InvalidRequest(
                 "this node has no secret, so everybody may do everything: start all nodes with --secret-file"
             )
-        known = users.account(order.name)
-        if order.action == "add" and known is not None:
-            raise InvalidRequest(f"there is a user {order.name!r} already")
-        if order.action != "add" and known is None:
-            raise InvalidRequest(f"there is no user {order.name!r}")
-    if order.action == "remove":
-        await logins.store(Account(order.name, 0, removed=True))
-        return {"name": order.name, "removed": True}
-    told: dict[str, Any] = {}
-    account = known or Account(order.name, 0)
-    password = order.password
-    if password is None and (order.new_password or known is None):
-        password = told["password"] = logins.draw()[0]
+    # Hashing a password takes long, so it comes before the user's record is read.
+    changes, drawn = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
+    async with logins.changing(order.name):
+        known = logins.users.account(order.name)
+        with conflicts():
+            if order.action == "add" and known is not None:
+                raise InvalidRequest(f"there is a user {order.name!r} already")
+            if order.action != "add" and known is None:
+                raise InvalidRequest(f"there is no user {order.name!r}")
+        if order.action == "remove":
+            await logins.store(Account(order.name, 0, removed=True))
+            return {"name": order.name, "removed": True}
+        account = msgspec.structs.replace(known or Account(order.name, 0), **changes)
+        await (logins.store(account) if known is None else logins.change(known, changes))
+    return {**_user_document(account, None), **drawn}
+
+
+async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the fields of ``Account`` that an order sets, and the credentials that were drawn for it."""
+    changes: dict[str, Any] = {}
+    for name in _FIELDS:
+        if (patterns := getattr(order, name)) is not None:
+            changes[name] = tuple(unescape(pattern.encode()) for pattern in patterns)
+    for name in _LIMITS:
+        if (limit := getattr(order, name)) is not msgspec.UNSET:
+            check_limit(name, limit)
+            changes[name] = limit or 0
+    drawn, password = {}, order.password
+    if password is None and (order.new_password or order.action == "add"):
+        password = drawn["password"] = logins.draw()[0]
     if password is not None:
-        account = msgspec.structs.replace(account, password=await logins.keep_password(password.encode()))
+        changes["password"] = await logins.keep_password(password.encode())
     if order.new_token:
-        told["token"], token = logins.draw()
-        account = msgspec.structs.replace(account, token=token)
-    given = {name: getattr(order, name) for name in _FIELDS if getattr(order, name) is not None}
-    patterns = {name: tuple(unescape(one.encode()) for one in ones) for name, ones in given.items()}
-    limits = {name: getattr(order, name) for name in _LIMITS if getattr(order, name) is not msgspec.UNSET}
-    for name, limit in limits.items():
-        check_limit(name, limit)
-    account = msgspec.structs.replace(account, **patterns, **{name: limits[name] or 0 for name in limits})
-    await logins.store(account)
-    return {**_user_document(account, None), **told}
+        drawn["token"], changes["token"] = logins.draw()
+    return changes, drawn
 
 
 def _user_document(account: Account, quotas: Quotas | None) -> dict[str, Any]:

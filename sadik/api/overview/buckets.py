@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from sadik.api.full_node import FullNode
 from sadik.api.overview.report import TOGETHER_MAX, BucketShare, NodeReport
+from sadik.features.access.users import GRANTS_MAX
 from sadik.features.conversions.driver import ConversionProgress
 from sadik.features.conversions.late_writes import LATE_PREFIX
 from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
@@ -130,6 +132,25 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
                 + f": {progress.work.percent} %{left}" * (name in told),
                 "Keep all nodes up until it completes, or cancel it with `sadik bucket cancel`",
             )
+
+
+def conflict_findings(node: FullNode) -> Findings:
+    """A warning for each bucket or user with fields that were reset, because changes conflicted."""
+    buckets = [bucket for bucket in node.buckets.by_name.values() if bucket.stamps.overruled]
+    for bucket in buckets[:_NAMED_MAX]:
+        yield (
+            "warning",
+            f"Bucket {_shown(bucket.name)} has lost its value of {', '.join(bucket.stamps.overruled)}, "
+            "which conflicted with another change of its properties",
+            "Set it again with `sadik bucket set`. To accept the default, set that",
+        )
+    for name, permissions in islice(node.users.overruled().items(), _NAMED_MAX):
+        yield (
+            "warning",
+            f"User {name} has lost the permissions {', '.join(permissions)}, because concurrent changes "
+            f"together exceeded {GRANTS_MAX} bucket patterns",
+            "Set them again with `sadik user set`",
+        )
 
 
 def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:

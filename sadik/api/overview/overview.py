@@ -16,7 +16,13 @@ import msgspec
 from sadik.api.disk import Disk
 from sadik.api.full_node import FullNode
 from sadik.api.logs import LogEvent
-from sadik.api.overview.buckets import conversion_findings, findings, oversized_findings, together_of
+from sadik.api.overview.buckets import (
+    conflict_findings,
+    conversion_findings,
+    findings,
+    oversized_findings,
+    together_of,
+)
 from sadik.api.overview.events import events_of
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
@@ -180,6 +186,7 @@ class OverviewService:
                     *node_refusals(by_name, limits.clock_offset_max_ms),
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
+                    *conflict_findings(self._node),
                     *oversized_findings(by_name),
                     *site_findings(sites, nodes, zones),
                 ],

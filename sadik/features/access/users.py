@@ -1,22 +1,24 @@
 """Users: names, credentials and grants, in a table that gossip shares.
 
-Each user is one small value in the engine's system table, with the same encoding as in gossip. Of two
-versions of a user, the one with the greater stamp wins. A removed user stays as a tombstone, because nodes
+Each user is one small value in the engine's system table, with the same encoding as in gossip. Two versions
+of a user merge field by field (``members/metadata.py``). A removed user stays as a tombstone, because nodes
 that were down must learn of the removal.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
 import msgspec
+from msgspec.structs import astuple, replace
 
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.features.access.rights import Level, User
+from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.properties import check_limit
@@ -57,8 +59,21 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
         return User(self.name, [(pattern, level) for patterns, level in grants for pattern in patterns])
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(list[Account])
+class _StampedAccount(Account, frozen=True, array_like=True):
+    """A record on disk and in gossip. Versions before 0.7.0 neither store nor send ``stamps``."""
+
+    stamps: FieldStamps | None = None
+
+    def account(self) -> Account:
+        return Account(*astuple(self)[:-1])
+
+    def field_stamps(self) -> FieldStamps:
+        return self.stamps or FieldStamps.whole(self.stamp, begins_incarnation=self.removed)
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(list[_StampedAccount])
 _LIMITS: Final = ("requests_per_second", "bytes_max")
+_FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in ("name", "stamp"))
 
 
 def check_account(account: Account) -> None:
@@ -83,6 +98,10 @@ def check_account(account: Account) -> None:
 
 def decode_accounts(data: bytes) -> list[Account]:
     """The records in a ``UserRegistry.export``, including tombstones. Raises ``ProtocolError``."""
+    return [record.account() for record in _decode_records(data)]
+
+
+def _decode_records(data: bytes) -> list[_StampedAccount]:
     try:
         accounts = _DECODER.decode(data)
         for account in accounts:
@@ -106,15 +125,17 @@ class UserRegistry:
         self.summary = TableSummary()
         self._engine = engine
         self._accounts: dict[str, Account] = {}
+        self._stamps: dict[str, FieldStamps] = {}
         self._users: dict[str, User] = {}
         self._tokens: dict[bytes, str] = {}
         self._export = b""
         for name, value in engine.system_items():
             if name.startswith(_PREFIX):
                 with reading(self.name):
-                    account = msgspec.msgpack.decode(value, type=Account)
-                    check_account(account)
-                self._keep(account)
+                    record = msgspec.msgpack.decode(value, type=_StampedAccount)
+                    check_account(record)
+                self._stamps[record.name] = record.field_stamps()
+                self._keep(record.account())
 
     def account(self, name: str) -> Account | None:
         """Return a user's record, or None if the user does not exist or was removed."""
@@ -137,8 +158,12 @@ class UserRegistry:
         """The user whose ``Account.token`` this is."""
         return self._users.get(self._tokens.get(token, ""))
 
+    def overruled(self) -> dict[str, tuple[str, ...]]:
+        """Return the permissions that a merge has reset, by user."""
+        return {name: stamps.overruled for name, stamps in self._stamps.items() if stamps.overruled}
+
     def put(self, account: Account) -> int:
-        """Add or replace a user; returns the engine's ticket.
+        """Add, replace or remove a user, and so begin a new incarnation. Returns the engine's ticket.
 
         Args:
             account: Its stamp is raised above that of the version before.
@@ -149,21 +174,31 @@ class UserRegistry:
         """
         known = self._accounts.get(account.name)
         if known is not None and account.stamp <= known.stamp:
-            account = msgspec.structs.replace(account, stamp=known.stamp + 1)
+            account = replace(account, stamp=known.stamp + 1)
         check_account(account)
         if known is None and len(self._accounts) >= USERS_MAX:
             raise LimitReached(f"there are {USERS_MAX} users, with those removed; no more can be added")
-        return self._store(account)
+        return self._store(account, FieldStamps.whole(account.stamp, begins_incarnation=True))
+
+    def change(self, known: Account, stamp: int, changes: Mapping[str, Any]) -> int:
+        """Change some fields of a user's current record. Otherwise like ``put``."""
+        account = replace(known, stamp=max(stamp, known.stamp + 1), **changes)
+        check_account(account)
+        return self._store(account, self._stamps[account.name].with_change(changes, account.stamp))
 
     # Exchange with other nodes.
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """Encode some users, by default all, for ``merge`` on another node."""
         if keys is not None:
-            return msgspec.msgpack.encode([_row(self._accounts[key.decode()]) for key in sorted(keys)])
+            return self._encode([key.decode() for key in keys])
         if not self._export:
-            self._export = msgspec.msgpack.encode([_row(one) for _, one in sorted(self._accounts.items())])
+            self._export = self._encode(self._accounts)
         return self._export
+
+    def _encode(self, names: Iterable[str]) -> bytes:
+        rows = [(*astuple(self._accounts[name]), self._stamps[name]) for name in sorted(names)]
+        return msgspec.msgpack.encode(rows)
 
     def merge(self, data: bytes) -> bool:
         """Merge the export of another node; True if anything in it was new.
@@ -172,21 +207,33 @@ class UserRegistry:
             ProtocolError: Not an export, or more users than there can be; nothing is changed.
             StorageError: The engine refused a user. Earlier users stay merged, and the call may be repeated.
         """
-        accounts = decode_accounts(data)
+        records = _decode_records(data)
         # Nodes that add users at the same time may exceed the limit together.
-        if len(self._accounts.keys() | {one.name for one in accounts}) > 2 * USERS_MAX:
+        if len(self._accounts.keys() | {record.name for record in records}) > 2 * USERS_MAX:
             raise ProtocolError(f"more than {2 * USERS_MAX} users")
         changed = False
-        for account in accounts:
-            known = self._accounts.get(account.name)
-            if known is None or _rank(account) > _rank(known):
-                self._store(account)
+        for record in records:
+            merged = self._merged(record)
+            if merged != (self._accounts.get(record.name), self._stamps.get(record.name)):
+                self._store(*merged)
                 changed = True
         return changed
 
-    def _store(self, account: Account) -> int:
-        encoded = msgspec.msgpack.encode(_row(account))
+    def _merged(self, record: _StampedAccount) -> tuple[Account, FieldStamps]:
+        """Merge another node's record with the local one."""
+        theirs = record.account(), record.field_stamps()
+        if record.name not in self._accounts:
+            return theirs
+        ours = self._accounts[record.name], self._stamps[record.name]
+        if record.stamps is None:
+            return theirs if _rank(theirs[0]) > _rank(ours[0]) else ours
+        stamp, stamps, values = merge_versions(_version_of(*ours), _version_of(*theirs), _limit_grants)
+        return Account(record.name, stamp, **values), stamps
+
+    def _store(self, account: Account, stamps: FieldStamps) -> int:
+        encoded = msgspec.msgpack.encode((*astuple(account), stamps))
         ticket = self._engine.system_put(_PREFIX + account.name.encode(), encoded)
+        self._stamps[account.name] = stamps
         self._keep(account)
         self.on_change(account.name)
         return ticket
@@ -207,10 +254,25 @@ class UserRegistry:
 
 
 def _row(account: Account) -> tuple[object, ...]:
-    """The fields that are stored and sent. Unset limits are left out, as earlier versions do."""
-    row = msgspec.structs.astuple(account)
+    """The fields that all versions compare by digest. Unset limits are left out, as earlier versions do."""
+    row = astuple(account)
     return row if any(row[-len(_LIMITS) :]) else row[: -len(_LIMITS)]
 
 
 def _rank(account: Account) -> tuple[int, bytes]:
     return account.stamp, msgspec.msgpack.encode(_row(account))
+
+
+def _version_of(account: Account, stamps: FieldStamps) -> RecordVersion:
+    values = {name: getattr(account, name) for name in _FIELDS}
+    return RecordVersion(_rank(account), account.stamp, stamps, values)
+
+
+def _limit_grants(values: dict[str, Any]) -> list[str]:
+    """Revoke the highest permissions while concurrent changes together exceed ``GRANTS_MAX``."""
+    revoked = []
+    for name in ("admin", "write"):
+        if values[name] and len(values["read"] + values["write"] + values["admin"]) > GRANTS_MAX:
+            values[name] = ()
+            revoked.append(name)
+    return revoked

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.features.access.users import Account, UserRegistry, decode_accounts
 from sadik.features.cluster_settings import ClusterSettings, decode_settings
-from sadik.storage.service import SyncService
+from sadik.node.node import Node
 
 Obstacle = Literal["", "no secret", "own users", "declined"]
 
@@ -43,16 +43,17 @@ class RestoredConfig(TypedDict):
 
 
 class ConfigRestorer:
-    """Adds users and settings on one node. Gossip tells the others.
+    """Adds users and settings to the cluster.
 
     Args:
         has_secret: Clients must log in. Without a secret, users can be neither used nor removed.
     """
 
     def __init__(
-        self, users: UserRegistry, settings: ClusterSettings, sync: SyncService, *, has_secret: bool
+        self, node: Node, users: UserRegistry, settings: ClusterSettings, *, has_secret: bool
     ) -> None:
-        self._users, self._settings, self._sync, self._has_secret = users, settings, sync, has_secret
+        self._members, self._sync = node.members, node.sync
+        self._users, self._settings, self._has_secret = users, settings, has_secret
 
     async def restore(self, users: bytes, settings: bytes, adds_users: bool | None) -> RestoredConfig:
         """Add the users and settings that the cluster has never had.
@@ -69,6 +70,7 @@ class ConfigRestorer:
             values = {name: value for name, (_, value) in decode_settings(settings).items()}
         except ProtocolError as error:
             raise InvalidRequest(str(error)) from None
+        await self._members.gossip_with_all()
         own = [one.name for one in self._users.accounts() if replace(one, stamp=0) != saved.get(one.name)]
         unknown = [one for one in saved.values() if not self._users.knows(one.name)]
         known = [name for name in _live(saved.values()) if self._users.knows(name)]
@@ -76,13 +78,15 @@ class ConfigRestorer:
         obstacle = self._obstacle(adds_users, has_own=bool(own))
         if unknown and not obstacle:
             await self._sync.secure(max(map(self._users.put, unknown)))
+        settings_added = await self._settings.add_missing(values)
+        await self._members.gossip_with_all()
         return RestoredConfig(
             users_added=[] if obstacle else _live(unknown),
             users_kept=[name for name in own if name in saved],
             users_removed=removed,
             users_left_out=_live(unknown) if obstacle else [],
             obstacle=obstacle,
-            settings_added=await self._settings.add_missing(values),
+            settings_added=settings_added,
             settings_kept=[name for name, value in values.items() if self._settings.get(name) != value],
         )
 

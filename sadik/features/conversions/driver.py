@@ -153,9 +153,11 @@ class Conversions(Feature):
         except Unavailable as error:
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
-    async def run(self, name: bytes, target: BucketProperties | None) -> None:
+    async def run(self, name: bytes, target: BucketProperties | None, named: tuple[str, ...] = ()) -> None:
         """Give a bucket other properties, or remove it. The work goes on if the caller is cancelled.
 
+        Args:
+            named: As in ``Conversion``.
         Raises:
             InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is as it was.
             Unavailable: A node has failed. The error says whether the conversion goes on later.
@@ -164,7 +166,8 @@ class Conversions(Feature):
             await asyncio.wait([earlier])
         self.check(name, removes=target is None)
         self._buckets.check_room(name)
-        task = self._spawn(name, self._begin(name, b"" if target is None else msgspec.json.encode(target)))
+        encoded = b"" if target is None else msgspec.json.encode(target)
+        task = self._spawn(name, self._begin(name, encoded, named))
         await asyncio.wait([task])
         if task.cancelled():
             raise Unavailable("another node has changed the bucket at the same time", maybe_applied=True)
@@ -273,9 +276,9 @@ class Conversions(Feature):
 
     # The phases.
 
-    async def _begin(self, name: bytes, target: bytes) -> None:
+    async def _begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
         try:
-            own = await self._decide(name, target)
+            own = await self._decide(name, target, named)
         except SadikError as error:
             await self._announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
@@ -286,7 +289,7 @@ class Conversions(Feature):
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
 
-    async def _decide(self, name: bytes, target: bytes) -> Conversion:
+    async def _decide(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
         """Bring a conversion to the phase from which nobody calls it off."""
         copies, attempts = False, 0
         while True:
@@ -297,7 +300,7 @@ class Conversions(Feature):
                 raise being_converted(name)
             copies |= bool(target) and any(one.has_records for one in replies.values())
             try:
-                return await self._attempt(name, target, copies=copies, absent=absent)
+                return await self._attempt(name, target, named, copies=copies, absent=absent)
             except _Outdated:
                 copies, attempts = True, attempts + 1
                 if attempts == _ATTEMPTS:
@@ -307,6 +310,7 @@ class Conversions(Feature):
         self,
         name: bytes,
         target: bytes,
+        named: tuple[str, ...],
         *,
         copies: bool,
         has_spare: bool = False,
@@ -314,7 +318,7 @@ class Conversions(Feature):
     ) -> Conversion:
         bucket = self._buckets.get(name)
         stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
-        own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target)
+        own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named)
         if bucket.conversion:
             own = replace(own, uncopied=bucket.conversion.uncopied)
         if absent and not copies:
@@ -357,7 +361,7 @@ class Conversions(Feature):
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         self._check_room(name, target, replies)
-        was_undecided, layout = bucket.is_undecided, self._members.view.layout.mark
+        layout = self._members.view.layout.mark
 
         async def ask(action: Action, stamp: int = 0) -> list[ConvertReply]:
             request = ConvertRequest(name, own.stamp, Step(action, layout, floor, stamp))
@@ -385,12 +389,9 @@ class Conversions(Feature):
         own = self._advance(name, own, ConversionPhase.PREPARED)
         await ask(Action.PREPARE, stamp)
 
-        if was_undecided and not target.updates and bucket.properties.updates == "one":
-            # A transaction has given the bucket one coordinator meanwhile.
-            target = replace(target, updates="one")
         own, floor = replace(own, phase=ConversionPhase.SWITCHED), 0 if target.consistent else floor
         facts = {"conversion": own, "generation": own.generation, "floor": floor}
-        self._buckets.set_properties(name, target, self._store.stamp_above(0), **facts)
+        self._buckets.set_properties(name, target, self._store.stamp_above(0), own.named or None, **facts)
         return own
 
     async def _copy_pages(
@@ -443,7 +444,7 @@ class Conversions(Feature):
             return
         if own.are_keys_in_spare:
             await self._tell(name, own)
-            own = await self._attempt(name, own.target, copies=True, has_spare=True)
+            own = await self._attempt(name, own.target, own.named, copies=True, has_spare=True)
         elif own.phase == ConversionPhase.FILLING:
             await self._change_empty(name, own)
         await self._end(name, own)
@@ -458,7 +459,7 @@ class Conversions(Feature):
         if (target := own.properties) is not None:
             if own.absent and target.consistent:
                 facts["floor"] = 0
-            buckets.set_properties(name, target, stamp(), **facts)
+            buckets.set_properties(name, target, stamp(), own.named or None, **facts)
         else:
             if buckets.get(name).is_exact:
                 # All replicas give their records up before any replica begins anew.

@@ -52,7 +52,8 @@ class OneCoordinator:
             bucket = self._buckets.for_write(name)
             if bucket.is_undecided and not bucket.stops_writes:
                 # The least stamp, so that this change never undoes one of an operator.
-                self._buckets.set_properties(name, msgspec.structs.replace(bucket.properties, updates="one"))
+                properties = msgspec.structs.replace(bucket.properties, updates="one")
+                self._buckets.set_properties(name, properties, named=["updates"])
                 log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])
         except StorageError:
             # A full disk must not fail the transaction. Another node coordinates it, and makes the switch.

@@ -24,7 +24,7 @@ from sadik.node.buckets.registry import BucketProperties, check_properties
 from sadik.node.data.store import Store
 from sadik.node.keyspace import pauses
 from sadik.node.keyspace.pauses import WritePauses, being_converted
-from sadik.node.keyspace.property_changes import PropertyChanges
+from sadik.node.keyspace.property_changes import PropertyChange, PropertyChanges
 from sadik.node.quorums.options import RequestOptions
 from sadik.storage.service import SyncService
 
@@ -81,8 +81,8 @@ class BucketChanges(PropertyChanges):
         else:
             await self._flusher.flush(bucket)
 
-    async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
-        """Replace a bucket's properties, like the base class.
+    async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
+        """Apply a change of properties, like the base class.
 
         If the keys get other digests or another protocol, the bucket is converted before this returns
         (``features/conversions``).
@@ -94,30 +94,34 @@ class BucketChanges(PropertyChanges):
         known = self._buckets.get(bucket)
         if known.is_converted:
             raise being_converted(bucket)
-        properties = self._with_partition(bucket, self._buckets.completed(bucket, properties))
+        properties = self._with_partition(bucket, change.properties)
         if properties.resolver and properties.resolver != known.properties.resolver:
             check_properties(properties)
             load_resolver(properties.resolver)
         if not _needs_conversion(known.properties, properties):
-            await super().set_properties(bucket, properties)
+            await super()._apply(bucket, change._replace(properties=properties))
             return
         self._check(known, properties)
         self._check_conversion(bucket, becomes_exact=bool(properties.consistent) and not known.is_exact)
         async with self._resizing(known, properties.n) as is_resized:
             if is_resized:
                 await self._conversions.wait_for_move()
-            await self._conversions.run(bucket, properties)
+            await self._conversions.run(bucket, properties, change.named)
 
-    async def _store_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+    async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
         known = self._buckets.get(bucket)
         if known.is_converted:
             raise being_converted(bucket)
-        if _needs_conversion(known.properties, properties):
+        if _needs_conversion(known.properties, change.properties):
             raise Unavailable(f"bucket {repr(bucket)[1:]} was converted meanwhile; try again")
-        await super()._store_properties(bucket, properties)
+        await super()._store_change(bucket, change)
 
     async def remove(self, bucket: bytes) -> bool:
         """Remove a bucket with its keys and properties; False if there is none. Raises like a conversion."""
+        async with self._members.changing(self._buckets, bucket):
+            return await self._remove(bucket)
+
+    async def _remove(self, bucket: bytes) -> bool:
         known = self._buckets.get(bucket)
         if bucket not in self._buckets.listed() and not await self._whole.count(bucket):
             return False

@@ -17,9 +17,10 @@ from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
+from sadik.members.metadata import NEVER_SET, FieldStamps
+from sadik.node.buckets.properties import DEFAULTS as DEFAULTS
 from sadik.node.buckets.properties import BucketProperties, check_properties
 
-DEFAULTS: Final = BucketProperties()
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
@@ -82,6 +83,8 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
         absent: The members that take no part. That is possible only if no keys are copied.
         next_generation: The bucket gets it if members are absent, so that replicas refuse their old digests.
         uncopied: Each conversion inherits this, because a member may miss several.
+        named: The properties that the change names. The others keep the values that they have at the switch.
+            Empty if an earlier version has begun the conversion, which then replaces all properties.
     """
 
     stamp: _Number
@@ -94,6 +97,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
     absent: tuple[NodeId, ...] = ()
     next_generation: _Number = 0
     uncopied: Uncopied = Uncopied()
+    named: tuple[str, ...] = ()
 
     @property
     def are_keys_in_spare(self) -> bool:
@@ -151,7 +155,8 @@ class Bucket:
         prefix: ``length | bucket``, the first part of every name in it.
         floor: Values with a stamp <= this are hidden.
         space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
-        stamp: When the properties were set, 0 for the defaults.
+        stamp: The timestamp of the last change of any property, 0 for the defaults.
+        stamps: The timestamps of the individual properties (``merging.py``).
         resized: Mark of the layout that last changed N, 0 where none did.
         newest: An upper bound of the stamps that this run of the node has written to it.
         rule: How its keys are placed (``KeyPlacement.rule``).
@@ -189,7 +194,7 @@ class Bucket:
         )
         self.is_undecided = True
         self.conversion: Conversion | None = None
-        self.staged = NO_COPY
+        self.staged, self.stamps = NO_COPY, NEVER_SET
 
     def __copy__(self) -> Bucket:
         other = Bucket(self.name, self.space, self.floor, self._properties, self.stored, self.hasher)
@@ -208,6 +213,7 @@ class Bucket:
         other.is_exact, other.is_removed, other.is_held = self.is_exact, self.is_removed, self.is_held
         other.is_paused, other.is_braked, other.is_sealed = self.is_paused, self.is_braked, self.is_sealed
         other.is_undecided, other.conversion, other.staged = self.is_undecided, self.conversion, self.staged
+        other.stamps = self.stamps
         return other
 
     @property
@@ -260,6 +266,7 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
     life: int = 0
     is_removed: bool = False
     conversion: Conversion | None = None
+    stamps: FieldStamps | None = None
 
 
 class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
@@ -284,6 +291,12 @@ class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
     is_removed: bool = False
     conversion: Conversion | None = None
     generation: _Number = 0
+    stamps: FieldStamps | None = None
+
+
+def field_stamps_of(stamps: FieldStamps | None, stamp: int, is_removed: bool) -> FieldStamps:
+    """Return a record's field timestamps. An earlier version stores and sends none."""
+    return FieldStamps.whole(stamp, begins_incarnation=is_removed) if stamps is None else stamps
 
 
 def split_updates(properties: BucketProperties) -> tuple[BucketProperties, Updates]:
@@ -302,7 +315,7 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
 def gossiped_facts(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
     own = None if properties == DEFAULTS else properties
-    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation
+    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation, bucket.stamps
     return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, own, bucket.resized, *later)
 
 
@@ -316,7 +329,7 @@ def compared_facts(bucket: Bucket) -> bytes:
 
 
 def rank_of(facts: GossipedBucket) -> tuple[object, ...]:
-    """The rank of a bucket's properties in a merge. The greater rank wins."""
+    """The rank of a whole record. In a merge with a node of an earlier version, the greater rank wins."""
     properties = facts.properties or DEFAULTS
     later = facts.generation, facts.life, bool(properties.consistent), facts.resized, facts.stamp
     return *later, msgspec.msgpack.encode(properties), facts.updates or "", not facts.is_removed
@@ -337,7 +350,13 @@ def check_shared(entry: GossipedBucket) -> None:
 def stored_facts(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
     space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
-    later = updates, bucket.life, bucket.is_removed, bucket.conversion
+    later = (
+        updates,
+        bucket.life,
+        bucket.is_removed,
+        bucket.conversion,
+        bucket.stamps if bucket.stamp else None,
+    )
     return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *later)
 
 

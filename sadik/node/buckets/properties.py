@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, Literal
 
 import msgspec
@@ -83,6 +84,11 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     home: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
+DEFAULTS: Final = BucketProperties()
+PLACEMENT_PROPERTIES: Final = ("tags", "slots", "together", "partition", "consistent")
+"""The properties that decide on the digests of a bucket's keys, or on its replication protocol."""
+
+
 def policy_of(properties: BucketProperties) -> str:
     return (properties.eviction or "allkeys-lru") if properties.evict else "noeviction"
 
@@ -106,14 +112,8 @@ def has_several_coordinators(properties: BucketProperties) -> bool:
 
 
 def check_properties(properties: BucketProperties) -> None:
-    """Raise ``InvalidRequest`` naming the property that is out of range."""
+    """Raise ``InvalidRequest`` naming the property that is out of range, or does not go with another one."""
     check_copies(properties.n)
-    count = count_of(properties.n)
-    for name in ("r", "w", "pr", "pw"):
-        number = getattr(properties, name)
-        low = 0 if name in ("pr", "pw") else 1
-        if isinstance(number, int) and not low <= number <= count:
-            raise InvalidRequest(f"{name} must be {low} to n={count}, not {number}")
     if properties.ttl_ms is not None and not 1 <= properties.ttl_ms <= 1 << 48:
         raise InvalidRequest(f"ttl_ms must be 1 to 2**48, not {properties.ttl_ms}")
     if not 1 <= properties.siblings_max <= SIBLINGS_CEILING:
@@ -122,25 +122,39 @@ def check_properties(properties: BucketProperties) -> None:
         check_limit(name, getattr(properties, name))
     if isinstance(properties.partition, int) and not 0 <= properties.partition < 1 << 16:
         raise InvalidRequest(f"partition must be the number of a partition, not {properties.partition}")
+    if isinstance(properties.home, str) and not LABEL.fullmatch(properties.home):
+        raise InvalidRequest(f"home must be the name of one site, not {properties.home[:80]!r}")
+    if isinstance(properties.resolver, str) and not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:
+        raise InvalidRequest(f"resolver must be a name of 1 to {_NAME_CHARACTERS_MAX} characters")
+    for _, reason in conflicts(properties):
+        raise InvalidRequest(reason)
+
+
+def conflicts(properties: BucketProperties) -> Iterator[tuple[str, str]]:
+    """Yield each property that does not go with another one, and the reason.
+
+    If concurrent changes cause a conflict, the yielded property is reset. It is never one that moves data.
+    """
+    count = count_of(properties.n)
+    for name in ("r", "w", "pr", "pw"):
+        number = getattr(properties, name)
+        low = 0 if name in ("pr", "pw") else 1
+        if isinstance(number, int) and not low <= number <= count:
+            yield name, f"{name} must be {low} to n={count}, not {number}"
     if properties.updates == "one" and properties.w == "local":
-        raise InvalidRequest("updates=one does not go with w=local, because each site coordinates its own")
-    if isinstance(properties.home, str):
-        if not LABEL.fullmatch(properties.home):
-            raise InvalidRequest(f"home must be the name of one site, not {properties.home[:80]!r}")
-        if isinstance(properties.n, str) and properties.home not in sites_of(properties.n):
-            raise InvalidRequest(f"home={properties.home} needs a replica there, but n is {properties.n}")
-    if isinstance(properties.resolver, str):
-        if not 1 <= len(properties.resolver) <= _NAME_CHARACTERS_MAX:
-            raise InvalidRequest(f"resolver must be a name of 1 to {_NAME_CHARACTERS_MAX} characters")
-        if properties.lww or properties.consistent:
-            name = "lww" if properties.lww else "consistent"
-            raise InvalidRequest(f"resolver does not go with {name}, because such a bucket keeps no siblings")
+        yield "updates", "updates=one does not go with w=local, because each site coordinates its own"
+    if properties.home and isinstance(properties.n, str) and properties.home not in sites_of(properties.n):
+        yield "home", f"home={properties.home} needs a replica there, but n is {properties.n}"
+    if properties.resolver and properties.consistent:
+        yield "resolver", "resolver does not go with consistent, because such a bucket keeps no siblings"
+    elif properties.resolver and properties.lww:
+        yield "lww", "resolver does not go with lww, because such a bucket keeps no siblings"
     if properties.consistent:
         if properties.evict:
-            raise InvalidRequest("evict does not go with consistent, because an exact bucket loses no key")
+            yield "evict", "evict does not go with consistent, because an exact bucket loses no key"
         for name in ("r", "w", "pr", "pw", "updates"):
             if getattr(properties, name) and getattr(properties, name) not in ("one", "spread"):
-                raise InvalidRequest(f"{name} does not go with consistent, because a majority always decides")
+                yield name, f"{name} does not go with consistent, because a majority always decides"
 
 
 def check_limit(name: str, limit: int | msgspec.UnsetType | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -32,21 +33,24 @@ _WITH_UNITS: Final = {
     "ttl_ms": Setting("milliseconds", "", low=1, high=3650 * 86_400_000),
     "bytes_max": Setting("bytes", "", low=1, high=1 << 50),
 }
+_FAULT: Final = "these are no bucket properties"
 
 
-def decode_properties(body: bytes, known: BucketProperties | None = None) -> BucketProperties:
-    """Decode the properties of a bucket with ``decode_document``. The ranges of values are not checked here.
+def decode_changes(body: bytes) -> dict[str, Any]:
+    """Decode a document that names some properties. ``with_changes`` checks the names and values."""
+    return decode_document(body, dict[str, Any], _FAULT)
 
-    Args:
-        known: Supplies the properties that the document leaves out. With None they take their defaults.
-    """
-    fault = "these are no bucket properties"
-    if known is not None:
-        changes = decode_document(body, dict[str, Any], fault)
-        body = msgspec.json.encode(properties_document(known) | changes)
-        if changes.get("partition") is not None and not changes.get("together", known.together):
-            raise InvalidRequest("partition goes only with together")
-    given = decode_document(body, _Properties, fault)
+
+def with_changes(known: BucketProperties, changes: Mapping[str, Any]) -> BucketProperties:
+    """Return properties with the values of a ``decode_changes`` document. Raises ``InvalidRequest``."""
+    if changes.get("partition") is not None and not changes.get("together", known.together):
+        raise InvalidRequest("partition goes only with together")
+    return decode_properties(msgspec.json.encode({**properties_document(known), **changes}))
+
+
+def decode_properties(body: bytes) -> BucketProperties:
+    """Decode the properties of a bucket. Missing ones take their defaults. Ranges are not checked."""
+    given = decode_document(body, _Properties, _FAULT)
     n = by_site(given.n) if isinstance(given.n, dict) else given.n
     fields = msgspec.to_builtins(given) | {"n": n}
     fields.pop("use", None)
@@ -55,7 +59,7 @@ def decode_properties(body: bytes, known: BucketProperties | None = None) -> Buc
             try:
                 fields[name] = setting.number(text)
             except InvalidRequest as error:
-                raise InvalidRequest(f"these are no bucket properties: {name} {error}") from None
+                raise InvalidRequest(f"{_FAULT}: {name} {error}") from None
     return msgspec.convert(fields, BucketProperties)
 
 

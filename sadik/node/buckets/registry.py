@@ -4,9 +4,8 @@ A bucket exists from its first write on. Its facts are one small value in the en
 in the same log and order as its data: ``facts.py``. The truncation stamp hides everything older
 (FLUSHDB); the space is the number under which the engine counts the bucket's keys since then.
 
-Gossip shares all facts but the space. Of two truncation stamps the greater one wins, and of two sets of
-properties the later one. N follows the layout, because a change of N moves data. So properties that were set
-without knowledge of such a change lose.
+Gossip shares all facts but the space. Of two truncation stamps the greater one wins, and properties merge
+one by one (``merging.py``).
 """
 
 from __future__ import annotations
@@ -24,11 +23,13 @@ from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageError
 from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
-from sadik.members.copies import Copies, count_of, sites_of
+from sadik.members.copies import Copies
+from sadik.members.metadata import FieldStamps
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
+from sadik.node.buckets import merging
+from sadik.node.buckets.facts import ELEMENTS as ELEMENTS
 from sadik.node.buckets.facts import (
-    DEFAULTS,
     NO_COPY,
     SPARE_PREFIX,
     Conversion,
@@ -38,16 +39,15 @@ from sadik.node.buckets.facts import (
     StoredBucket,
     check_shared,
     compared_facts,
+    field_stamps_of,
     gossiped_facts,
-    rank_of,
-    split_updates,
     stored_facts,
     with_updates,
 )
-from sadik.node.buckets.facts import ELEMENTS as ELEMENTS
 from sadik.node.buckets.facts import Bucket as Bucket
 from sadik.node.buckets.key_placement import KeyPlacement
 from sadik.node.buckets.lost_flushes import flushed_again
+from sadik.node.buckets.properties import DEFAULTS
 from sadik.node.buckets.properties import BucketProperties as BucketProperties
 from sadik.node.buckets.properties import check_properties as check_properties
 from sadik.node.buckets.resolving import Resolvers
@@ -60,7 +60,6 @@ BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
 _STICKY: Final = ("slots", "consistent", "together")
-_OPTIONAL: Final = ("tags", "requests_per_second", "bytes_max", "updates", "evict", "home", *_STICKY)
 _WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 
@@ -141,6 +140,7 @@ class BucketRegistry:
             bucket.generation, bucket.staged = generation, staged
             # Records without a stamp rank above the defaults if their properties were ever changed.
             bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
+            bucket.stamps = field_stamps_of(stored.stamps, bucket.stamp, stored.is_removed)
             bucket.resized, bucket.life = stored.resized, stored.life
             bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
             self.by_name[bucket.name] = bucket
@@ -217,7 +217,8 @@ class BucketRegistry:
         self.check_room(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
-            self.update(bucket, stamp=bucket.stamp + 1, is_removed=False)
+            stamps = bucket.stamps.with_change(["is_removed"], 0)
+            self.update(bucket, stamp=bucket.stamp + 1, stamps=stamps, is_removed=False)
         return bucket
 
     def check_room(self, name: bytes) -> None:
@@ -291,20 +292,33 @@ class BucketRegistry:
         self.on_change(name)
         return ticket
 
-    def set_properties(self, name: bytes, properties: BucketProperties, stamp: int = 0, **facts: Any) -> int:
-        """Replace the properties, and further ``facts`` in the same write; returns the engine's ticket.
+    def set_properties(
+        self,
+        name: bytes,
+        properties: BucketProperties,
+        stamp: int = 0,
+        named: Collection[str] | None = None,
+        **facts: Any,
+    ) -> int:
+        """Change properties, and further ``facts`` in the same write; returns the engine's ticket.
 
         Args:
             stamp: The stamp of the change. It is raised above that of the previous change if necessary.
+            named: The properties to take from ``properties``; by default all.
         Raises:
             InvalidRequest: A property out of range.
             LimitReached, StorageError: As ``for_write``.
         """
-        properties = self.completed(name, properties)
+        properties = merging.normalized(self.completed(name, properties))
         check_properties(properties)
-        off = [one for one in _OPTIONAL if not getattr(properties, one)]
-        properties = msgspec.structs.replace(properties, **dict.fromkeys(off, msgspec.UNSET))
         bucket = self.for_write(name)
+        if named is None:
+            named = merging.replaced_properties(bucket.properties, properties)
+        fields = merging.fields_of(named)
+        properties, overruled = merging.without_conflicts(
+            merging.overlaid(bucket.properties, properties, fields)
+        )
+        facts["stamps"] = bucket.stamps.with_change(fields, stamp).with_overruled(overruled)
         facts["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
         return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
 
@@ -326,9 +340,8 @@ class BucketRegistry:
             properties = msgspec.structs.replace(properties, eviction=msgspec.UNSET)
         if not properties.together:
             properties = msgspec.structs.replace(properties, partition=msgspec.UNSET)
-        if properties.together or (properties.w == "local" and known.updates == properties.updates == "one"):
-            # The partition, or the site, decides on the coordinator.
-            properties, _ = split_updates(properties)
+        if properties.together or known.updates == "one":
+            properties = merging.without_single_coordinator(properties)
         return properties
 
     def remove(self, name: bytes, stamp: int, **facts: Any) -> int:
@@ -338,6 +351,7 @@ class BucketRegistry:
         """
         bucket = self.for_merge(name)
         stamp = max(stamp, bucket.stamp + 1)
+        facts["stamps"] = FieldStamps.whole(stamp, begins_incarnation=True)
         return self.update(
             bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True, **facts
         )
@@ -371,13 +385,10 @@ class BucketRegistry:
         bucket = self.for_merge(name)
         if bucket.resized >= mark:
             return
-        quorums = {it: getattr(bucket.properties, it) for it in ("r", "w", "pr", "pw")}
-        most = count_of(n)
-        beyond = dict.fromkeys(it for it, one in quorums.items() if isinstance(one, int) and one > most)
-        properties = msgspec.structs.replace(bucket.properties, n=n, **beyond)
-        if isinstance(n, str) and properties.home not in sites_of(n):
-            properties = msgspec.structs.replace(properties, home=msgspec.UNSET)
-        self.update(bucket, properties=properties, resized=mark)
+        properties, overruled = merging.without_conflicts(msgspec.structs.replace(bucket.properties, n=n))
+        self.update(
+            bucket, properties=properties, stamps=bucket.stamps.with_overruled(overruled), resized=mark
+        )
 
     def update(self, bucket: Bucket, **facts: Any) -> int:
         """Change attributes of a stored bucket, and store it; returns the engine's ticket."""
@@ -461,10 +472,7 @@ class BucketRegistry:
     def _merge_one(self, entry: GossipedBucket) -> bool:
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        facts: dict[str, Any] = {}
-        if rank_of(entry) > rank_of(gossiped_facts(bucket)):
-            facts = {one: getattr(entry, one) for one in ("stamp", "resized", "life", "is_removed")}
-            facts["properties"] = with_updates(entry.properties, entry.updates)
+        facts = merging.merged_facts(gossiped_facts(bucket), entry)
         if entry.generation > bucket.generation:
             facts |= {"generation": entry.generation, "floor": entry.floor}
         if entry.conversion is not None and (

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any, NamedTuple
 
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.members import levels
@@ -11,11 +12,27 @@ from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
+from sadik.node.buckets.merging import ALL_PROPERTIES, differing_properties, is_set, replaced_properties
+from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
 from sadik.node.keyspace.messages import PauseRequest
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.storage.service import SyncService
+
+
+class PropertyChange(NamedTuple):
+    """One change of a bucket.
+
+    Attributes:
+        properties: All properties, as they will be unless another change comes in between.
+        named: The properties that this change sets.
+        is_backdated: It gets the lowest possible timestamp.
+    """
+
+    properties: BucketProperties
+    named: tuple[str, ...]
+    is_backdated: bool = False
 
 
 class PropertyChanges:
@@ -36,19 +53,40 @@ class PropertyChanges:
         self._members, self._store, self._buckets = members, store, store.buckets
         self._sync, self._pauses, self._has_keys = sync, pauses, has_keys
 
-    async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
-        """Replace a bucket's properties on this node's disk. Gossip spreads them.
+    async def change(self, bucket: bytes, changes: Mapping[str, Any], *, only_unset: bool = False) -> None:
+        """Change the named properties of a bucket, on this node's disk and at all linked nodes.
 
         If N changes, the bucket's data begins to move.
 
+        Args:
+            changes: The new values, as in a JSON document.
+            only_unset: Skip the properties that anybody has set before, and lose to concurrent changes.
         Raises:
             InvalidRequest: A property is out of range, or N changes during a rebalancing.
             QuorumMissed, Unavailable: Too few nodes agree to another N, or a new home lacks some writes.
         """
-        known = self._buckets.get(bucket)
+        async with self._members.changing(self._buckets, bucket):
+            known = self._buckets.get(bucket)
+            if only_unset:
+                changes = {name: value for name, value in changes.items() if not is_set(known.stamps, name)}
+                if not changes:
+                    return
+            properties = self._buckets.completed(bucket, with_changes(known.properties, changes))
+            named = {*changes, *differing_properties(known.properties, properties)} & {*ALL_PROPERTIES}
+            await self._apply(bucket, PropertyChange(properties, tuple(sorted(named)), only_unset))
+
+    async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
+        """Replace all properties of a bucket, except those that ``completed`` keeps. Raises as ``change``."""
+        async with self._members.changing(self._buckets, bucket):
+            properties = self._buckets.completed(bucket, properties)
+            named = replaced_properties(self._buckets.properties(bucket), properties)
+            await self._apply(bucket, PropertyChange(properties, tuple(named)))
+
+    async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
+        known, properties = self._buckets.get(bucket), change.properties
         self._check(known, properties)
         async with self._resizing(known, properties.n), self._catching_up(known, properties):
-            await self._store_properties(bucket, properties)
+            await self._store_change(bucket, change)
 
     def _check(self, bucket: Bucket, properties: BucketProperties) -> None:
         check_properties(properties)
@@ -122,6 +160,6 @@ class PropertyChanges:
                     await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), ()))
             yield
 
-    async def _store_properties(self, bucket: bytes, properties: BucketProperties) -> None:
-        stamp = self._store.stamp_above(0)
-        await self._sync.durable(self._buckets.set_properties(bucket, properties, stamp))
+    async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
+        stamp = 0 if change.is_backdated else self._store.stamp_above(0)
+        await self._sync.durable(self._buckets.set_properties(bucket, change.properties, stamp, change.named))

@@ -82,6 +82,9 @@ def test_properties_are_changed_one_by_one() -> None:
         last = first | {"requests_per_second": 9, "w": None}
         assert await change(b'{"w": null}') == last
         assert await change(b"{}") == last
+        for value, status in (("true", 200), ("yes", 400)):
+            headers = {"X-Sadik-Only-Unset": value}
+            assert (await http.request("PATCH", "/v1/buckets/carts", headers, b'{"w": 1}')).status == status
         assert (await http.request("GET", "/v1/buckets/carts")).json() == last
 
     run(test)

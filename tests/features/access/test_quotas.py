@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from sadik.errors import InvalidRequest, SadikError, TooManyRequests
 from sadik.features.access.quotas import Quotas, fair_share
 from sadik.features.access.users import Account
+from sadik.hashing.digest import BLAKE3
 from sadik.node.buckets.registry import BucketProperties
 from tests.node.cluster import SET, Cluster, cluster, run
 
@@ -231,9 +232,8 @@ def test_documents_without_limits_are_those_of_earlier_versions() -> None:
             node = one.node("n1")
             for limits, fields in (({"bytes_max": 5}, 10), ({}, 8)):
                 node.users.put(Account("ann", 1, write=(b"a",), **limits))
-                stored = dict(node.engine.system_items())[b"user:ann"]
-                assert len(msgspec.msgpack.decode(stored)) == fields
-                assert len(msgspec.msgpack.decode(node.users.export())[0]) == fields
+                (row,) = msgspec.msgpack.decode(node.users.export())
+                assert node.users.summary.digest() == BLAKE3.digest(msgspec.msgpack.encode(row[:fields]))
             node.buckets.set_properties(BUCKET, BucketProperties(requests_per_second=5))
             node.buckets.set_properties(BUCKET, BucketProperties(bytes_max=None, lww=True))
             (properties,) = [shared[3] for shared in msgspec.msgpack.decode(node.buckets.export([BUCKET]))]

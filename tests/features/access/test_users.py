@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import msgspec
 import pytest
 
@@ -130,3 +132,95 @@ def test_a_stored_account_that_is_out_of_range_is_corrupt() -> None:
     engine.system_put(b"user:default", msgspec.msgpack.encode(Account("default", 1)))
     with pytest.raises(CorruptRecord, match="'default'"):
         UserRegistry(engine)
+
+
+def two_tables_with(account: Account) -> tuple[UserRegistry, UserRegistry]:
+    first, second = UserRegistry(MemoryEngine()), UserRegistry(MemoryEngine())
+    first.put(account)
+    second.merge(first.export())
+    return first, second
+
+
+def change(table: UserRegistry, stamp: int, **fields: object) -> None:
+    table.change(table.account("ann"), stamp, fields)
+
+
+def exchange(first: UserRegistry, second: UserRegistry) -> Account | None:
+    """Merge both ways, and return the user without its timestamp."""
+    exports = second.export(), first.export()
+    for table, export in zip((first, second), exports, strict=True):
+        table.merge(export)
+    assert (first.export(), first.summary.digest()) == (second.export(), second.summary.digest())
+    account = first.account("ann")
+    return account and msgspec.structs.replace(account, stamp=0)
+
+
+def as_earlier_version(table: UserRegistry) -> bytes:
+    return msgspec.msgpack.encode([row[:-1] for row in msgspec.msgpack.decode(table.export())])
+
+
+def test_a_stale_node_does_not_bring_back_revoked_permissions_or_old_credentials() -> None:
+    first, stale = two_tables_with(Account("ann", 1, b"old", b"t", write=(b"pay",)))
+    change(first, 10, write=(), password=b"new", token=b"u")
+    change(stale, 20, requests_per_second=5)
+    assert exchange(first, stale) == Account("ann", 0, b"new", b"u", requests_per_second=5)
+    assert stale.of_token(b"t") is None
+
+
+@pytest.mark.parametrize("again", [None, Account("ann", 15, b"other")])
+def test_changes_of_a_removed_user_reach_neither_it_nor_its_successor(again: Account | None) -> None:
+    first, stale = two_tables_with(Account("ann", 1, b"old"))
+    first.put(Account("ann", 10, removed=True))
+    if again:
+        first.put(again)
+    change(stale, 20, admin=(b"*",))
+    assert exchange(first, stale) == (again and msgspec.structs.replace(again, stamp=0))
+
+
+def test_the_field_timestamps_of_a_user_survive_a_restart() -> None:
+    engine, (first, second) = MemoryEngine(), two_tables_with(Account("ann", 1))
+    change(first, 20, read=(b"a",))
+    change(second, 10, write=(b"b",))
+    UserRegistry(engine).merge(first.export())
+    assert exchange(UserRegistry(engine), second) == Account("ann", 0, read=(b"a",), write=(b"b",))
+
+
+def test_a_change_is_checked_and_wins_although_the_clock_went_back() -> None:
+    first, second = two_tables_with(Account("ann", 100, b"old"))
+    with pytest.raises(InvalidRequest, match="pattern"):
+        change(first, 50, read=(b"",))
+    change(first, 50, password=b"new")
+    assert exchange(first, second) == Account("ann", 0, b"new")
+
+
+@pytest.mark.parametrize(
+    ("reads", "admins", "revoked"), [(128, 0, ()), (127, 2, ("admin",)), (129, 0, ("write",))]
+)
+def test_concurrent_grants_past_the_limit_lose_the_highest_permissions(reads, admins, revoked) -> None:
+    first, second = two_tables_with(Account("ann", 1))
+    grants = {"read": (b"r",) * reads, "admin": (b"a",) * admins}
+    change(first, 10, **grants)
+    change(second, 20, write=(b"w",) * 128)
+    expected = grants | {"write": (b"w",) * 128} | dict.fromkeys(revoked, ())
+    assert exchange(first, second) == Account("ann", 0, **expected)
+    assert first.overruled() == ({"ann": revoked} if revoked else {})
+
+
+def test_a_user_from_an_earlier_version_wins_or_loses_as_a_whole() -> None:
+    current, earlier = two_tables_with(Account("ann", 1))
+    change(current, 10, read=(b"a",))
+    change(earlier, 5, write=(b"b",))
+    assert not current.merge(as_earlier_version(earlier))
+    change(earlier, 20, bytes_max=5)
+    assert current.merge(as_earlier_version(earlier))
+    assert current.account("ann") == earlier.account("ann")
+    assert current.summary.digest() == earlier.summary.digest()
+
+
+def test_a_removal_by_an_earlier_version_is_final() -> None:
+    (first, stale), earlier = two_tables_with(Account("ann", 1)), UserRegistry(MemoryEngine())
+    earlier.put(Account("ann", 10, removed=True))
+    first.merge(as_earlier_version(earlier))
+    change(stale, 20, admin=(b"*",))
+    assert exchange(first, stale) is None
+    assert users.decode_accounts(first.export()) == [Account("ann", ANY, removed=True)]

@@ -73,7 +73,8 @@ async def test_a_single_coordinator_chosen_during_the_copy_is_kept(before, durin
     members = Members()
     members.buckets.set_properties(BUCKET, BucketProperties(updates=before))
     members.hooks["COPY"] = [lambda: members.buckets.set_properties(BUCKET, BucketProperties(updates=during))]
-    await members.convert(BucketProperties(tags=True, updates=wanted))
+    named = ("tags",) if wanted == before else ("tags", "updates")
+    await members.driver.run(BUCKET, BucketProperties(tags=True, updates=wanted), named)
     assert (members.bucket.properties.updates or None) == after
 
 

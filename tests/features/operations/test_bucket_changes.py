@@ -78,7 +78,7 @@ def test_other_changes_leave_it_exact_and_a_later_plain_one_by_gossip_loses():
             await one.pass_s(1)
             assert await call(one, "n2", "SET", "k", "v") == OK
             plain = other.node("n1").buckets
-            plain.set_properties(BUCKET, BucketProperties(), 1 << 63)
+            plain.set_properties(BUCKET, BucketProperties(), 1 << 63, ["consistent"])
             plain.truncate(BUCKET, 1 << 63)
             assert not one.node("n2").buckets.merge(plain.export())
             await at_rest(one)

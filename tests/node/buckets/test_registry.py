@@ -136,11 +136,11 @@ def registry(*acts: tuple[str, bytes, int]) -> BucketRegistry:
     return made
 
 
-def joined(*registries: BucketRegistry) -> bytes:
+def joined(*registries: BucketRegistry) -> dict[bytes, tuple]:
     whole = registry()
     for item in registries:
         whole.merge(item.export())
-    return whole.export()
+    return {name: (one.floor, one.properties, one.stamps) for name, one in whole.by_name.items()}
 
 
 ACTS = st.lists(

@@ -14,7 +14,7 @@ from sadik.commands.containers import container
 from sadik.commands.values import Reply
 from sadik.errors import LimitReached
 from sadik.features.access.rights import Right
-from sadik.node.buckets.property_documents import decode_properties, properties_document
+from sadik.node.buckets.property_documents import decode_changes, properties_document
 
 _DOCUMENT_BYTES_MAX: Final = 1 << 16
 
@@ -27,13 +27,13 @@ def get(call: Call) -> Reply:
 
 async def set_(call: Call) -> Reply:
     """SADIK.BUCKET SET changes: all properties after the change. Those that are left out stay as they are."""
-    session, node, changes = call.session, server_of(call).node, call.arguments[2]
-    if len(changes) > _DOCUMENT_BYTES_MAX:
+    session, node, document = call.session, server_of(call).node, call.arguments[2]
+    if len(document) > _DOCUMENT_BYTES_MAX:
         raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
-    properties = decode_properties(changes, node.buckets.properties(session.bucket))
-    given = {"bucket": session.bucket.decode("latin-1"), **properties_document(properties)}
+    changes = decode_changes(document)
+    given = {"bucket": session.bucket.decode("latin-1"), **changes}
     with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: given):
-        await node.bucket_changes.set_properties(session.bucket, properties)
+        await node.bucket_changes.change(session.bucket, changes)
     return get(call)
 
 

@@ -17,8 +17,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from sadik.api.audit import audited
 from sadik.api.listening import KEEPALIVE_S
 from sadik.api.resp.commands.server_side import server_of
@@ -269,30 +267,23 @@ async def set_(call: Call) -> Reply:
     if for_bucket := {name: changes.pop(name) for name in _BUCKET_SETTINGS if name in changes}:
         told["bucket"] = call.session.bucket.decode("latin-1")
     with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: told):
-        node = server_of(call).node
-        known = node.settings.get(events.SETTING)
-        letters = changes.pop(events.SETTING, known)
-        await _change_bucket(call, for_bucket)
-        if letters != known:
-            await node.settings.change(events.SETTING, letters)
+        if for_bucket:
+            await _change_bucket(call, for_bucket)
+        if events.SETTING in changes:
+            await server_of(call).node.settings.change(events.SETTING, changes.pop(events.SETTING))
         _change_node(call, changes)
     return OK
 
 
 async def _change_bucket(call: Call, changes: dict[str, str]) -> None:
-    node, bucket = server_of(call).node, call.session.bucket
-    known = node.buckets.properties(bucket)
-    if (wanted := bucket_settings(known) | changes) == bucket_settings(known):
-        return
-    evict = wanted["maxmemory-policy"] != "noeviction"
-    properties = msgspec.structs.replace(
-        known,
-        bytes_max=int(wanted["maxmemory"]) or None,
-        evict=evict,
-        eviction=wanted["maxmemory-policy"] if evict else None,
-    )
+    properties: dict[str, object] = {}
+    if "maxmemory" in changes:
+        properties["bytes_max"] = int(changes["maxmemory"]) or None
+    if policy := changes.get("maxmemory-policy"):
+        evict = policy != "noeviction"
+        properties |= {"evict": evict, "eviction": policy if evict else None}
     try:
-        await node.bucket_changes.set_properties(bucket, properties)
+        await server_of(call).node.bucket_changes.change(call.session.bucket, properties)
     except InvalidRequest as refusal:
         raise _set_error([*changes][-1].encode(), str(refusal)) from None
 

@@ -1,0 +1,121 @@
+"""Changes and merges the properties of a bucket field by field (``members/metadata.py``).
+
+Each property is a field, with two exceptions that move data. The placement properties form one field,
+because a conversion changes them together. Its epoch is the bucket's generation and life. The epoch of N is
+the layout that has last changed it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions
+from sadik.node.buckets.facts import GossipedBucket, field_stamps_of, rank_of, split_updates, with_updates
+from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
+
+_PLACEMENT: Final = "placement"
+_REMOVED: Final = "is_removed"
+ALL_PROPERTIES: Final = BucketProperties.__struct_fields__
+_ORDINARY_PROPERTIES: Final = tuple(name for name in ALL_PROPERTIES if name not in PLACEMENT_PROPERTIES)
+
+
+def fields_of(names: Iterable[str]) -> set[str]:
+    """Return the fields that hold some properties."""
+    return {_PLACEMENT if name in PLACEMENT_PROPERTIES else name for name in names}
+
+
+def is_set(stamps: FieldStamps, name: str) -> bool:
+    """Return True if anybody has ever set a property, even to its default."""
+    return any(map(stamps.of, fields_of([name])))
+
+
+def differing_properties(first: BucketProperties, second: BucketProperties) -> list[str]:
+    """Return the properties whose values differ. All spellings of "off" count as equal."""
+    one, other = (asdict(normalized(properties)) for properties in (first, second))
+    return [name for name in one if one[name] != other[name]]
+
+
+def replaced_properties(current: BucketProperties, wanted: BucketProperties) -> list[str]:
+    """Return the properties that a full replacement sets. The placement counts only if it changes."""
+    return [*_ORDINARY_PROPERTIES, *differing_properties(current, wanted)]
+
+
+def normalized(properties: BucketProperties) -> BucketProperties:
+    """Leave out the optional properties that are off, because earlier versions refuse unknown ones."""
+    off = [
+        name
+        for name, value in asdict(properties).items()
+        if getattr(DEFAULTS, name) is msgspec.UNSET and (value is None or value is False)
+    ]
+    return replace(properties, **dict.fromkeys(off, msgspec.UNSET))
+
+
+def without_single_coordinator(properties: BucketProperties) -> BucketProperties:
+    """Drop ``updates=one`` or ``spread`` where the partition, or the site, decides on the coordinator."""
+    is_decided = properties.together or (properties.w == "local" and properties.updates == "one")
+    return split_updates(properties)[0] if is_decided else properties
+
+
+def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, list[str]]:
+    """Reset the properties that do not go with others. Returns the result, and their names."""
+    properties = without_single_coordinator(properties)
+    names = [name for name, _ in conflicts(properties)]
+    return replace(properties, **{name: getattr(DEFAULTS, name) for name in names}), names
+
+
+def overlaid(
+    current: BucketProperties, wanted: BucketProperties, fields: Collection[str]
+) -> BucketProperties:
+    """Take some fields from ``wanted``, and all others from ``current``."""
+    taken = {field: value for field, value in _values_of(wanted).items() if field in fields}
+    return _properties_of(_values_of(current) | taken)
+
+
+def merged_facts(ours: GossipedBucket, theirs: GossipedBucket) -> dict[str, Any]:
+    """Merge another node's record of a bucket. Returns the attributes of ``Bucket`` that change."""
+    if theirs.stamps is None:
+        return _facts_of(theirs) if rank_of(theirs) > rank_of(ours) else {}
+    stamp, stamps, values = merge_versions(_version_of(ours), _version_of(theirs), _resolve)
+    facts = {
+        "stamp": stamp,
+        "stamps": stamps,
+        "properties": _properties_of(values),
+        "is_removed": values[_REMOVED],
+        "resized": max(ours.resized, theirs.resized),
+        "life": max((side.generation, side.life) for side in (ours, theirs))[1],
+    }
+    return {} if facts == _facts_of(ours) else facts
+
+
+def _facts_of(entry: GossipedBucket) -> dict[str, Any]:
+    facts = {name: getattr(entry, name) for name in ("stamp", "is_removed", "resized", "life")}
+    stamps = field_stamps_of(entry.stamps, entry.stamp, entry.is_removed)
+    return facts | {"stamps": stamps, "properties": with_updates(entry.properties, entry.updates)}
+
+
+def _version_of(entry: GossipedBucket) -> RecordVersion:
+    assert entry.stamps is not None
+    properties = with_updates(entry.properties, entry.updates)
+    epochs = {_PLACEMENT: (entry.generation, entry.life, bool(properties.consistent)), "n": (entry.resized,)}
+    values = _values_of(properties) | {_REMOVED: entry.is_removed}
+    return RecordVersion(rank_of(entry), entry.stamp, entry.stamps, values, epochs)
+
+
+def _values_of(properties: BucketProperties) -> dict[str, Any]:
+    values = asdict(properties)
+    values[_PLACEMENT] = {name: values.pop(name) for name in PLACEMENT_PROPERTIES}
+    return values
+
+
+def _properties_of(values: dict[str, Any]) -> BucketProperties:
+    return BucketProperties(**{name: values[name] for name in _ORDINARY_PROPERTIES}, **values[_PLACEMENT])
+
+
+def _resolve(values: dict[str, Any]) -> list[str]:
+    properties, overruled = without_conflicts(_properties_of(values))
+    values |= _values_of(properties)
+    return overruled
