@@ -223,13 +223,22 @@ class Response(NamedTuple):
 
 
 async def over_http(
-    trial: Trial, node: str, method: str, path: str, body: object = None, *, token: str = "", beats: float = 2
+    trial: Trial,
+    node: str,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    token: str = "",
+    beats: float = 2,
+    header: str = "",
 ) -> Response:
     """Send one HTTP request, as the operator unless ``token`` is that of a user.
 
     Args:
         body: Bytes, a JSON document, or None.
         beats: The time to wait for the answer.
+        header: A further header line.
     """
     if node not in trial.ports:
         return Response(0, b"has left")
@@ -242,6 +251,7 @@ async def over_http(
         f"Content-Type: application/{'octet-stream' if isinstance(body, bytes) else 'json'}",
         f"Content-Length: {len(content)}",
         *([f"Authorization: Bearer {token}"] if token else []),
+        *([header] if header else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + content
     received = await send_request(trial.ports[node].http, request, trial.patience_s(beats))

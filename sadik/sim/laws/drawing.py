@@ -30,6 +30,7 @@ _ABSENCE_SHARE: Final = 0.1
 _NODES_WITH_ABSENCE: Final = (*[3] * 16, *[4] * 18, *[5] * 7, 6, 6, 7, 8, 10, 12)
 _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
+_ADMINISTRATION_SHARE: Final = 0.2
 _OVERLOAD_SHARE: Final = 0.12
 _BACKPRESSURE_SHARE: Final = 0.1
 _FOCUSED_SHARE: Final = 0.08
@@ -116,6 +117,7 @@ def draw_trial(seed: int) -> TrialPlan:
     ]
     plan = replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
     plan = _with_bursts(random.Random(f"overload {seed}"), plan)
+    plan = _with_administration(random.Random(f"administration {seed}"), plan)
     plan = plan if shape is None else across_sites(of_sites, plan)
     return _with_overload(random.Random(f"crowd {seed}"), plan)
 
@@ -153,6 +155,14 @@ def _with_bursts(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         last = replace(last, acts=(*last.acts, Act("cpu_quota", 0.1, rng.getrandbits(30))))
     buckets = plan.buckets + draw_buckets(rng, ["bursts"], "burst")
     return replace(plan, episodes=(*episodes, last), buckets=buckets)
+
+
+def _with_administration(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """Add changes of cluster metadata to some trials. The workload leaves the bucket that lists it alone."""
+    if rng.random() >= _ADMINISTRATION_SHARE:
+        return plan
+    first, *others = plan.buckets
+    return replace(plan, buckets=(replace(first, workloads=(*first.workloads, "administration")), *others))
 
 
 def _with_absence(rng: random.Random, plan: TrialPlan, *, keeps_size: bool) -> TrialPlan:

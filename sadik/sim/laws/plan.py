@@ -121,7 +121,7 @@ class TrialPlan:
     @property
     def has_users(self) -> bool:
         """Whether the nodes need a secret."""
-        return any("tenants" in bucket.workloads for bucket in self.buckets)
+        return any({"tenants", "administration"} & {*bucket.workloads} for bucket in self.buckets)
 
     @property
     def beat_s(self) -> float:

@@ -30,7 +30,7 @@ DRAWN = {
 """The layout actions and routes that each act performs. The seeds choose the rare branches."""
 NO_ACT = {
     "revert": "operators cannot stage it; DELETE /v1/layout/stage does",
-    "POST /v1/users": "the workload `tenants` sends it",
+    "POST /v1/users": "the workload `administration` sends each of its actions",
     "POST /v1/restore/config": "it only adds records that the cluster has never had, and trials keep theirs",
     "POST /v1/links": "only `sadik demo` serves it; the act `isolate` cuts sites off in the network",
     "POST /v1/trace": "a trace only observes requests",
