@@ -1,0 +1,47 @@
+"""A stand-in counts as compared only after a round of anti-entropy during which no node came or went."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from sadik.env.listeners import Listeners
+from sadik.node.keyspace.stand_in_repair import StandInRepair
+from tests.network import in_virtual_time, pass_ms
+
+
+class Node:
+    """Stands for takeover and anti-entropy. Each round takes a second, and ends as the script says."""
+
+    def __init__(self, script):
+        self.stand_ins, self.on_change, self.script, self.is_compared = self, Listeners(), script, True
+
+    def must_compare(self):
+        return not self.is_compared
+
+    def note_compared(self):
+        self.is_compared = True
+
+    async def compare_with_live(self, timeout_ms):
+        await asyncio.sleep(1)
+        if (outcome := self.script.pop(0)) == "change":
+            self.on_change()
+        return outcome != "failure"
+
+
+@pytest.mark.parametrize("mishaps", [[], ["failure"] * 3, ["change"] * 2, ["failure", "change"]])
+@in_virtual_time
+async def test_rounds_are_repeated_until_one_succeeds_without_a_change(mishaps):
+    node = Node([*mishaps, "success"] * 2)
+    worker = StandInRepair(node, node)
+    worker.start()
+    for left in (len(mishaps) + 1, 0):
+        await pass_ms(5000)
+        node.is_compared = False
+        node.on_change()
+        await pass_ms(1900 + 1500 * len(mishaps))
+        assert not node.is_compared
+        await pass_ms(30_000)
+        assert (node.is_compared, len(node.script)) == (True, left)
+    await worker.stop()

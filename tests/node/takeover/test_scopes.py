@@ -1,0 +1,140 @@
+"""The scope of a site: the order of sites that decides on its witnesses, and the demotion of its members."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from sadik.node.coordinator.routing import Choice
+from sadik.node.takeover.absence import SUSPECTED
+from sadik.node.takeover.messages import Terms
+from sadik.node.takeover.scopes import SiteScope
+from tests.node.takeover.situations import LAYOUT, LINKING_NS, NAMES, situation, view_told_by
+
+ABC, ACB = tuple("abc"), tuple("acb")
+
+
+def scope_of(me, demoted=(), *, is_starting=False):
+    terms = Terms(dict.fromkeys(sorted(demoted), 1), LAYOUT.mark, 0)
+    scope = SiteScope(me, terms, Choice(situation(me).view), SimpleNamespace(), LINKING_NS, 0)
+    if not is_starting:
+        scope.absence.begin(SUSPECTED, 10 * LINKING_NS)
+    return scope
+
+
+def step(scope, me, told=(), **facts):
+    """Let all linked peers report, with the fields that ``told`` gives, and return the next choice."""
+    now = situation(me, **facts)
+    for peer in now.up:
+        scope.hear(peer, view_told_by(peer, **{"without": now.down, **dict(told).get(peer, {})}))
+    scope.step(now)
+    return scope.agreement.choice
+
+
+@pytest.mark.parametrize("me", NAMES)
+def test_only_the_first_member_of_a_site_publishes_its_distances(me):
+    scope, others = scope_of(me), sorted({*"abc"} - {me[0]})
+    for version, nearest in (1, others), (1, others), (2, others[::-1]):
+        order = (me[0], *nearest)
+        assert step(scope, me, nearest=order).nearest == (order if me[1] == "1" else ())
+        assert scope.order[0] == version * (me[1] == "1")
+
+
+@pytest.mark.parametrize("newest", ["a1", "a3"])
+def test_a_member_adopts_the_newest_order_of_its_own_site(newest):
+    told = {name: {"site_order": (4, ACB) if name[0] == "a" else (9, tuple("bca"))} for name in NAMES}
+    scope = scope_of("a2")
+    assert step(scope, "a2", told | {newest: {"site_order": (5, ABC)}}, nearest=ACB).nearest == ABC
+    assert step(scope, "a2", told, nearest=ACB).nearest == ABC
+
+
+@pytest.mark.parametrize("other", NAMES[1:])
+@pytest.mark.parametrize("fault", ["down", "overdue", "demoted"])
+def test_the_order_stays_while_any_member_may_lack_writes(fault, other):
+    scope = scope_of("a1", [other] * (fault == "demoted"))
+    told, facts = {"a2": {"site_order": (3, ABC)}, "a3": {"site_order": (3, ABC)}}, {fault: [other]}
+    facts.pop("demoted", None)
+    assert step(scope, "a1", told, nearest=ACB, **facts).nearest == (ABC if other[0] == "a" else ACB)
+
+
+def test_a_node_passes_on_the_epochs_of_other_sites_and_hears_of_its_own_demotion():
+    scope = scope_of("c1")
+    step(scope, "c1", {"b1": {"site_epochs": {"b2": 1}}, "a1": {"site_epochs": {"a3": 2}}})
+    assert scope.agreement.terms.epochs == {"a3": 2, "b2": 1}
+    assert scope.hear("a1", view_told_by("a1", site_epochs={"c1": 1}))
+
+
+def test_a_member_waits_for_the_agreement_only_of_members_that_take_part():
+    scope = scope_of("a1")
+    step(scope, "a1", {name: {"is_drained": False} for name in NAMES} | {"a3": {"site_epochs": None}})
+    assert [name for name in NAMES[1:] if not scope.agrees(name)] == ["a2"]
+    step(scope, "a1")
+    assert all(map(scope.agrees, NAMES[1:]))
+
+
+@pytest.mark.parametrize(
+    ("me", "overdue", "demoted"),
+    [("b1", ["b2", "a1"], {"b2"}), ("a1", ["a2", "b1", "b2", "c1"], {"a2"}), ("a1", ["a2", "a3"], set())],
+)
+def test_half_of_a_site_can_demote_its_other_members(me, overdue, demoted):
+    assert step(scope_of(me), me, overdue=overdue).passed_over == demoted
+
+
+@pytest.mark.parametrize(
+    ("demoted", "is_starting", "facts", "is_unfit"),
+    [
+        (["a1"], True, {}, True),
+        (["a1"], False, {}, False),
+        ([], True, {}, False),
+        ([], False, {"is_refilling": True}, True),
+    ],
+)
+def test_starting_refilling_and_degraded_nodes_are_unfit(demoted, is_starting, facts, is_unfit):
+    scope = scope_of("a1", demoted, is_starting=is_starting)
+    told = {"a2": {"is_starting": True}, "b1": {"is_refilling": True}}
+    choice = step(scope, "a1", told, degraded=frozenset(["c1"]), is_behind=True, **facts)
+    assert choice.unfit == {"a2", "b1", "c1", *["a1"] * is_unfit}
+    assert scope.is_starting == (is_unfit and is_starting)
+
+
+@pytest.mark.parametrize(
+    ("facts", "waits"),
+    [({"now_ns": LINKING_NS - 1}, True), ({"now_ns": LINKING_NS}, False), ({"is_linking": True}, True)],
+)
+def test_a_starting_node_waits_for_its_links_to_all_sites(facts, waits):
+    down, alone = NAMES[1:], scope_of("a1", ["a1", "a2", "b1"], is_starting=True)
+    assert step(alone, "a1", down=down, **facts).missing == ({*down} - {"a2"} if waits else set())
+    assert alone.is_passed_over == waits
+    linked = scope_of("a1", ["a1"], is_starting=True)
+    step(linked, "a1", **facts)
+    assert not linked.is_passed_over
+
+
+@pytest.mark.parametrize(
+    ("me", "demoted", "facts", "returns"),
+    [
+        ("a1", [], {}, False),
+        ("a1", ["b1"], {}, False),
+        ("a1", ["a3"], {}, True),
+        ("c1", [], {}, True),
+        ("c1", [], {"down": ["b1"], "is_linking": True}, True),
+        ("a1", ["a3"], {"overdue": ["a2"]}, False),
+        ("a1", ["a3"], {"down": ["b1"], "told": {"a2": {"without": ()}}}, True),
+        ("a1", ["a3"], {"down": ["a3"], "told": {"b1": {"without": ()}}}, False),
+    ],
+)
+def test_a_demoted_node_returns_at_once_if_its_site_needs_it_and_it_reaches_the_members(
+    me, demoted, facts, returns
+):
+    scope = scope_of(me, [me, *demoted])
+    for _ in range(2):
+        step(scope, me, **facts)
+        assert scope.is_passed_over != returns
+
+
+def test_a_starting_node_stays_demoted_until_it_has_caught_up_even_if_it_is_alone_in_its_site():
+    scope = scope_of("c1", ["c1"], is_starting=True)
+    for is_behind in (True, False):
+        step(scope, "c1", is_behind=is_behind)
+        assert scope.is_passed_over == is_behind

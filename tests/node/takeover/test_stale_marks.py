@@ -1,0 +1,204 @@
+"""Marks on stale replicas in several buckets, and the routes that follow from them."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from sadik.errors import StorageFull
+from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.properties import BucketProperties
+from sadik.node.coordinator.routing import Choice, Topology, mode_of
+from sadik.node.takeover.stand_ins import StandIns
+from tests.members.layouts import layout_of
+from tests.node.takeover.situations import LAYOUT, NAMES, situation, view_told_by
+
+ALL = "a=3,b=2,c=1"
+BUCKETS = {
+    name: Bucket(name, 1, 0, BucketProperties(**properties), True, None)
+    for name, properties in {
+        b"at a": {"n": ALL, "w": "local", "home": "a"},
+        b"at b": {"n": ALL, "w": "local", "home": "b"},
+        b"at c": {"n": "b=2,c=1", "w": "local", "home": "c"},
+        b"anywhere": {"n": ALL, "w": "local"},
+        b"majority": {"n": ALL, "home": "a"},
+    }.items()
+}
+MODES = {name: mode_of(bucket) for name, bucket in BUCKETS.items()}
+LOCAL = [name for name, mode in MODES.items() if mode.is_local]
+SITE_A = {"a1", "a2", "a3"}
+
+
+class Node:
+    def __init__(self, me, stored=None):
+        self.me, self.told, self.stored = me, {}, []
+        self.stand_ins = StandIns(me, SimpleNamespace(get=BUCKETS.get), self.told, stored, self.stored.append)
+        self.stand_ins.is_enabled = True
+
+    def hear(self, peer, marks, **fields):
+        self.told[peer] = view_told_by(peer, marks=marks, **fields)
+
+    def step(self, topology=Topology(), *, is_starting=False, **facts):  # noqa: B008
+        now = situation(self.me, modes=MODES, **facts)
+        return self.stand_ins.step(now, Choice(now.view, topology=topology), is_starting=is_starting)
+
+    def skipped(self, down=(), unfit=()):
+        self.stand_ins.note_routes(Choice(situation(self.me, down).view, modes=MODES, unfit=frozenset(unfit)))
+        return self.stand_ins.unmarked
+
+
+def broken(*ends):
+    return Topology(broken=frozenset([frozenset(ends)]))
+
+
+def test_each_change_of_the_marks_is_stored_and_affects_only_its_bucket_and_nodes():
+    rng, node, model = random.Random(1), Node("c1"), {}
+    for _ in range(100):
+        name, nodes, before, count = rng.choice(LOCAL), rng.sample(NAMES, 3), model, len(node.stored)
+        is_marking = rng.random() < 0.3
+        (node.stand_ins.mark if is_marking else node.stand_ins.unmark)(name, nodes)
+        marked = (set.union if is_marking else set.difference)({*model.get(name, ())}, nodes)
+        model = {name: nodes for name, nodes in (model | {name: (*sorted(marked),)}).items() if nodes}
+        assert (node.stand_ins.marks, len(node.stored)) == (model, count + (model != before))
+        assert Node("c1", *node.stored[-1:]).stand_ins.marks == model
+
+
+def test_a_full_disk_does_not_keep_a_node_from_marking():
+    def refuse(value):
+        raise StorageFull("the disk is full")
+
+    stand_ins = StandIns("c1", None, {}, None, refuse)
+    stand_ins.mark(b"at a", ["a1"])
+    assert stand_ins.all_marked() == {"a1"}
+
+
+def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
+    node = Node("b1")
+    assert node.skipped() == node.skipped(["a1", "b2"]) == {}
+    assert node.skipped(SITE_A) == {b"at a": SITE_A}
+    assert node.skipped(unfit=["c1"]) == {b"at c": {"c1"}}
+    for marked in ({"a2"}, SITE_A):
+        node.stand_ins.mark(b"at a", marked)
+        found = node.skipped(["a1", "c1"], ["a2", "a3"])
+        assert found == {b"at c": {"c1"}} | ({} if marked == SITE_A else {b"at a": {"a1", "a3"}})
+    node.hear("b2", None)
+    assert node.skipped(["a1", "c1"], ["a2", "a3"]) == {}
+    node.hear("b2", {})
+    node.stand_ins.is_enabled = False
+    assert node.skipped(["c1"]) == {}
+
+
+@pytest.mark.parametrize(
+    ("change", "is_voided"),
+    [
+        ({"passed_over": frozenset(["a1"])}, False),
+        ({"view": situation("b1", ["a1"]).view}, True),
+        ({"missing": frozenset(["a1"])}, True),
+        ({"topology": Topology(indirect=frozenset(["a1"]))}, True),
+        ({"unfit": frozenset(["a1"])}, True),
+        ({"modes": {}}, True),
+    ],
+)
+def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
+    stand_ins, choice, calls = Node("b1").stand_ins, Choice(situation("b1").view, modes=MODES), []
+    stand_ins.note_routes(choice)
+    stand_ins.is_compared = True
+    stand_ins.on_change.subscribe(lambda: calls.append(stand_ins.is_compared))
+    stand_ins.note_routes(choice._replace(**change))
+    assert (calls, stand_ins.is_compared) == ([False] * is_voided, not is_voided)
+
+
+def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
+    node = Node("b1")
+    node.hear("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
+    node.skipped(SITE_A)
+    node.step(down=SITE_A)
+    assert node.stand_ins.marks == {b"at a": ("a1", "a2")}
+
+
+@pytest.mark.parametrize("change", ["none", "old peer", "one site"])
+def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(change):
+    node = Node("b1")
+    for name in (b"removed", b"majority", b"at a", b"at c"):
+        node.stand_ins.mark(name, ["b2", "left"])
+    node.hear("b2", None if change == "old peer" else {})
+    lags = node.step(layout=layout_of(LAYOUT.nodes[3:5], 8) if change == "one site" else LAYOUT)
+    kept = [b"at a", b"at c"] * (change == "none")
+    assert ([*lags], node.stand_ins.marks) == (kept, dict.fromkeys(kept, ("b2",)))
+
+
+@pytest.mark.parametrize(("me", "stale"), [("a1", {"a1", "b1"}), ("b2", {"b1"}), ("c1", {"a1", "b1", "c1"})])
+def test_without_a_home_a_mark_concerns_other_sites_only_if_it_is_on_a_node_of_the_marking_site(me, stale):
+    node = Node(me)
+    for holder, marked in {"a2": ("a1",), "b1": ("b1",), "c1": ("c1",), "a3": ("b2",)}.items():
+        node.hear(holder, dict.fromkeys([b"anywhere", b"at b"], marked))
+    lags = node.step()
+    assert lags[b"at b"].stale == {"a1", "b1", "b2", "c1"}
+    assert lags[b"anywhere"].stale == {"a1", "b1", "c1", *["b2"] * (me == "a1")}
+
+
+@pytest.mark.parametrize(
+    ("facts", "yields"),
+    [
+        ({}, [b"at a"]),
+        ({"topology": broken("a2", "c1")}, []),
+        ({"down": ["b1"]}, []),
+        ({"topology": broken("a2", "c1"), "is_starting": True}, [b"at a", b"anywhere"]),
+        ({"topology": broken("a2", "c1"), "is_sure": False}, [b"at a", b"anywhere"]),
+    ],
+)
+def test_a_stale_node_that_may_have_served_clients_yields_only_to_a_home_bucket_with_all_links(facts, yields):
+    node, bypassed = Node("a1"), {b"at a": set(), b"anywhere": {"a2"}}
+    node.hear("b1", {b"at a": ("a1",)})
+    node.hear("a3", {b"anywhere": ("a1", "a2")})
+    for lags in (node.step(**facts), node.step(broken("a2", "c1"))):
+        expected = {name: nodes | {"a1"} if name in yields else nodes for name, nodes in bypassed.items()}
+        assert {name: lag.bypassed for name, lag in lags.items()} == node.stand_ins.bypassed == expected
+    node.told.clear()
+    assert node.step() == node.stand_ins.bypassed == {}
+
+
+def test_a_stand_in_bypasses_the_nodes_that_it_has_marked_while_links_are_broken():
+    node = Node("b1")
+    node.stand_ins.mark(b"at a", ["a1"])
+    node.hear("c1", {b"at a": ("a2",)})
+    lag = node.step(broken("a2", "c1"))[b"at a"]
+    assert (lag.stale, lag.bypassed, lag.is_contested) == ({"a1", "a2"}, {"a1"}, False)
+
+
+@pytest.mark.parametrize(
+    ("facts", "lagging"),
+    [
+        ({}, {b"at c"}),
+        ({"topology": Topology(indirect=frozenset(["a2"]))}, {b"at a", b"at c"}),
+        ({"is_linking": True}, {b"at a", b"at c"}),
+        ({"is_starting": True}, {b"at a", b"at c"}),
+    ],
+)
+def test_a_bucket_lags_only_while_one_of_its_stale_nodes_may_be_running(facts, lagging):
+    node = Node("b1")
+    node.hear("b2", {b"at a": ("a1", "a2"), b"at c": ("c1",)})
+    assert node.step(down=SITE_A, **facts).keys() == lagging
+
+
+@pytest.mark.parametrize("rival", ["a1", "a2"])
+@pytest.mark.parametrize(
+    ("fields", "overdue", "contested"),
+    [
+        ({"yielded": (b"at a", b"at c")}, False, set()),
+        ({"yielded": (b"at c",)}, False, {b"at a"}),
+        ({"yielded": (b"at a", b"at c"), "is_drained": False}, False, {b"at a", b"at c"}),
+        ({}, True, set()),
+    ],
+)
+def test_updates_wait_until_each_stale_node_has_yielded_their_bucket(rival, fields, overdue, contested):
+    node = Node("b1")
+    for name in (b"at a", b"at c", b"anywhere"):
+        node.stand_ins.mark(name, SITE_A)
+    node.hear("b2", {})
+    for peer in ("a1", "a2"):
+        node.hear(peer, {}, **fields if peer == rival else {"yielded": (b"at a", b"at c")})
+    lags = node.step(overdue=[rival] * overdue)
+    assert {name for name, lag in lags.items() if lag.is_contested} == contested
