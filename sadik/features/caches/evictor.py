@@ -47,6 +47,10 @@ _HEADROOM: Final = 0.08
 """A node keeps this much free for a while after writes had to wait, because more of them will come."""
 _EXCLUDE_AT: Final = 0.1
 """A cache goes on without a node that is away when tombstones take this much. That costs a refill."""
+_THROTTLED_STEP: Final = 0.01
+"""While eviction waits for a purge of tombstones, writes may add this much between two pauses."""
+_THROTTLED_GROWTH: Final = 0.2
+"""Eviction stops waiting for the purge, which may never succeed, once the cache has grown by this much."""
 _EMPTY_AT: Final = 0.5
 """A cache is emptied when tombstones that must stay take this much."""
 
@@ -84,6 +88,9 @@ class _CacheState:
         share: This node's part of the limit, in bytes.
         room: The bytes for which the node has memory.
         excludes: The cache goes on without a node that is away.
+        throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it does
+            not wait. Writes are slowed meanwhile.
+        has_given_up: That wait has ended without a purge, and does not begin again before one succeeds.
         written: The operations in batches with writes since the latest step.
         ceiling: Writes wait above this many bytes. It follows a cache down whose limit was lowered.
         nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
@@ -103,6 +110,8 @@ class _CacheState:
     key_count: int = 0
     room: float = math.inf
     excludes: bool = False
+    throttled_at: int = 0
+    has_given_up: bool = False
     nominated: set[bytes] = field(default_factory=set)
     nominated_bytes: int = 0
     is_flushing: bool = False
@@ -220,6 +229,7 @@ class Evictor(BackgroundWorker):
             self._fit_memory(cache, is_due=is_due)
             self._compute_share(cache)
             cache.excludes = cache.excludes and replicas.can_exclude(cache.bucket)
+            self._check_throttle(cache)
             if cache.helpers and not cache.bucket.stops_writes and name not in replicas.sweeping:
                 await self._evict(cache)
             cache.written = 0
@@ -287,6 +297,21 @@ class Evictor(BackgroundWorker):
             cache.share, cache.ceiling = share, math.inf
         cache.basis, cache.hand.dead_share = basis, 0.0
 
+    def _may_purge(self, cache: _CacheState) -> bool:
+        """Return True if enough nodes are up to purge a cache's tombstones."""
+        return self._replicas.are_all_replicas_up or cache.excludes
+
+    def _check_throttle(self, cache: _CacheState) -> None:
+        """End the wait for a purge once one has succeeded, is impossible, or takes too long."""
+        has_failed = self._replicas.has_failed
+        cache.has_given_up &= has_failed
+        if not cache.throttled_at:
+            return
+        growth = self._replicas.bytes_of(cache.bucket) - cache.throttled_at
+        cache.has_given_up = has_failed and growth > _THROTTLED_GROWTH * cache.share
+        if cache.has_given_up or not (has_failed and self._may_purge(cache)):
+            cache.throttled_at, cache.ceiling = 0, math.inf
+
     async def _evict(self, cache: _CacheState) -> None:
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
         replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
@@ -295,9 +320,9 @@ class Evictor(BackgroundWorker):
         excess -= cache.nominated_bytes * cache.helpers
         room = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
         properties, is_volatile = bucket.properties, keeps_some_keys(bucket.properties)
-        if cache.share == math.inf or excess + room <= 0:
+        if cache.share == math.inf or cache.throttled_at or excess + room <= 0:
             return
-        forgets = (replicas.are_all_replicas_up or cache.excludes) and not replicas.has_failed
+        forgets = self._may_purge(cache) and not replicas.has_failed
         excess += room if forgets else -_OUTAGE_EXCESS * cache.share
         if excess <= 0:
             return
@@ -324,10 +349,13 @@ class Evictor(BackgroundWorker):
                 takes_tombstones=forgets,
             )
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
-            if not (forgets or cache.excludes) and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
-                cache.excludes = replicas.can_exclude(bucket)
-                if cache.excludes:
-                    replicas.has_failed = False
+            if not forgets and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
+                if not cache.excludes and replicas.can_exclude(bucket):
+                    cache.excludes, replicas.has_failed = True, False
+                    return
+                if self._may_purge(cache) and not (is_volatile or cache.has_given_up):
+                    # The nodes must first compare their data or deliver hints, which writes can outrun.
+                    cache.throttled_at = replicas.bytes_of(bucket)
                     return
             is_clogged = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
             if is_clogged and not (forgets or is_volatile or cache.is_flushing):
@@ -392,6 +420,8 @@ class Evictor(BackgroundWorker):
         """Let the writes of clients wait while a cache is far above its share."""
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
         stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
+        if cache.throttled_at:
+            margin = _THROTTLED_STEP * cache.share
         if not bucket.is_braked:
             cache.paused_ns = now_ns
         elif now_ns - cache.paused_ns > _PAUSE_NS:

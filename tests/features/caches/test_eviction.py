@@ -5,10 +5,11 @@ from __future__ import annotations
 import copy
 import random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from sadik.errors import InvalidRequest
+from sadik.errors import InvalidRequest, Unavailable
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.backup.stories import disk_of, merged_of, restoring_at
@@ -270,6 +271,45 @@ def test_busy_keys_stay_through_a_long_outage(nodes):
             await one.settle()
             assert await cache.read_everywhere(f"EXISTS {keys}") == {b":20\r\n"}
             assert (await cache.read_everywhere("GET cold"), cache.was_emptied()) == ({NULL}, False)
+
+    run(story())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize(("size", "delay_s"), [(10, 0), (50, 0.01)])
+def test_a_burst_of_writes_waits_for_the_purge_when_a_node_stops_and_when_it_returns(nodes, size, delay_s):
+    """Small values leave tombstones of almost their own size, which fill the cache within a second."""
+
+    async def story():
+        async with cache_on(nodes) as cache:
+            one, keys = cache.one, " ".join(f"f{number}" for number in range(20))
+            await cache.send("n1", f"MSET {pairs(range(20))}")
+            await cache.fill(1.5, f"MGET {keys}", size=size)
+            one.delay = lambda: delay_s
+            await one.stop("n3")
+            await cache.fill(2, f"MGET {keys}", size=size)
+            await one.restart("n3")
+            await cache.fill(2, f"MGET {keys}", size=size)
+            assert not cache.was_emptied()
+            assert await cache.send("n1", f"EXISTS {keys}") == [b":20\r\n"]
+
+    run(story())
+
+
+def test_writes_wait_only_for_a_while_if_the_other_nodes_never_agree_to_an_exclusion():
+    async def story():
+        async with cache_on(3) as cache:
+            one = cache.one
+            await cache.fill(1, size=200)
+            for name in ("n1", "n2"):
+                one.node(name).evictor.exclusions.check = Mock(side_effect=Unavailable("is comparing"))
+            await one.stop("n3")
+            began_s = one.loop.time()
+            assert await cache.fill(2, size=200) < 1.4
+            assert (cache.was_emptied(), one.loop.time() - began_s > 2) == (True, True)
+            began_s = one.loop.time()
+            await cache.fill(2, size=200)
+            assert one.loop.time() - began_s < 2
 
     run(story())
 
