@@ -108,8 +108,8 @@ def without_payloads(stored: bytes) -> bytes:
 def base_without_expiry(value: versions.Value) -> versions.Value:
     """Rewrite the base value of a counter without its expiry, because the counter gets a new one.
 
-    It gets a new dot, because a replica that misses the new expiry removes the old dot at the old expiry. The
-    stamp stays, so the totals still count. Every node derives the same dot.
+    It gets a new dot, because a replica that misses the new expiry removes the old dot at the expiry that it
+    knows. The stamp stays, so the totals still count. Every node derives the same dot.
     """
     content = value.stamp.to_bytes(8, "little") + value.payload
     return value._replace(actor=int.from_bytes(blake3(content).digest(8), "little"), expires_at_ms=-1)

@@ -477,7 +477,7 @@ class Record:
         starts = [amounts.series_start(one) for one in kept]
         seen = dict(entries) | {actor: stamp}
         if view.value is not None:
-            start = view.value if view.expires_at_ms == -1 else pruning.base_without_expiry(view.value)
+            start = pruning.base_without_expiry(view.value)
             seen.setdefault(start.actor, start.stamp)
             kept.append(start)
             starts.append(start.stamp)

@@ -308,13 +308,15 @@ def test_the_tombstone_of_an_expiry_ends_as_much_beside_a_later_creation(twin, k
 @pytest.mark.parametrize("twin", [typed, reference_typed])
 @pytest.mark.parametrize("is_deleted", [False, True])
 @pytest.mark.parametrize("base", [b"", b"5"])
-def test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal(twin, is_deleted, base):
+@pytest.mark.parametrize("had_ttl", [False, True])
+def test_the_tombstone_of_a_counter_gives_way_to_a_concurrent_renewal(twin, is_deleted, base, had_ttl):
     """A delete before the tombstone's head still counts."""
     first = key_of(b"", 0, stamp(-900))
     if base:
         first.put(base)
     first.add(1)
-    first.expire(NOW + DAY)
+    if had_ttl:
+        first.expire(NOW + DAY)
     early, late = key_of(first.stored, 1, stamp(-800)), key_of(first.stored, 2, stamp(-700))
     if is_deleted:
         early.delete()
