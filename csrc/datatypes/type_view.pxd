@@ -350,14 +350,17 @@ cdef inline Py_ssize_t increment_room(Py_ssize_t length) noexcept nogil:
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t put_increment(
-    uint8_t* out, const Set* source, uint64_t bottom, uint64_t actor, uint64_t stamp, int128 delta, uint64_t earliest
+    uint8_t* out, const Set* source, uint64_t bottom, uint64_t actor, uint64_t* dot, int128 delta, uint64_t earliest,
+    uint64_t dot_earliest,
 ) noexcept nogil:
     """Write a copy of `source` after an increment, without its hidden totals; returns the length.
 
-    `delta` counts units. A new series is backdated, at most to `earliest`, unless that is 0.
+    `delta` counts units. A new series is backdated, at most to `earliest`, unless that is 0. `dot` holds a new stamp,
+    and gets the stamp of the increment's dot, which is backdated likewise to `dot_earliest`.
     """
     cdef Py_ssize_t i, at = 0, own, offset = 0, entry_count, kept = 0
-    cdef uint64_t since = stamp, name
+    cdef uint64_t stamp = dot[0], since = dot[0], name
+    cdef uint64_t known = max(greatest_stamp(source.entries, source.entry_count), bottom)
     cdef const uint8_t* head
     cdef const uint8_t* body
     cdef uint8_t* out_head
@@ -370,8 +373,10 @@ cdef inline Py_ssize_t put_increment(
         memcpy(&total, source.bodies + at + 8, 16)
         delta += total
     elif earliest:
-        since = max(greatest_stamp(source.entries, source.entry_count), bottom, earliest)
+        since = max(known, earliest)
         since = since + SERIES_GAP if since < stamp and stamp - since > SERIES_GAP else stamp
+    if dot_earliest:
+        dot[0] = stamp = min(stamp, max(known + 1, since, dot_earliest))
     name = series_name(actor, since)
     head = source.heads
     for i in range(source.value_count):

@@ -111,7 +111,7 @@ cpdef bint may_lapse(bytes data) except -1:
     return set_may_lapse(&source)
 
 
-cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta, uint64_t earliest=0):
+cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, delta, uint64_t earliest=0, uint64_t dot_earliest=0):
     cdef Py_buffer view
     cdef Set source
     cdef int128 units
@@ -128,7 +128,7 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
         if stamp <= greatest_stamp(source.entries, source.entry_count) or stamp <= bottom:
             raise InvalidRequest("the stamp of an increment must be greater than every stamp it knows")
         result = PyBytes_FromStringAndSize(NULL, increment_room(view.len))
-        length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, stamp, units, earliest)
+        length = put_increment(<uint8_t*>PyBytes_AS_STRING(result), &source, bottom, actor, &stamp, units, earliest, dot_earliest)
         return PyBytes_AS_STRING(result)[:length]
     finally:
         PyBuffer_Release(&view)
@@ -146,7 +146,7 @@ cdef bint is_series_of(uint64_t actor, uint64_t name, const Set* source) noexcep
     return False
 
 
-def is_ahead(data, known, uint64_t actor, uint64_t since):
+def is_ahead(data, known, uint64_t actor, uint64_t since, uint64_t reach=0):
     cdef Py_buffer view, known_view
     cdef Set source, before
     cdef const uint8_t* entry
@@ -165,9 +165,10 @@ def is_ahead(data, known, uint64_t actor, uint64_t since):
                 if stamp_of(entry) <= seen_by(before.entries, before.entry_count, &cursor, name):
                     continue
                 ahead = True
-                if stamp_of(entry) < since:
-                    return False
-                if name != actor and name != ephemeral_of(actor) and not (
+                if name == actor or name == ephemeral_of(actor):
+                    if stamp_of(entry) < since:
+                        return False
+                elif stamp_of(entry) < since - min(since, reach) or not (
                     is_series_of(actor, name, &source) or is_series_of(actor, name, &before)
                 ):
                     return False

@@ -335,6 +335,8 @@ cdef inline int append_one(Work* work, Py_ssize_t i, Set* source, const View* vi
 cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* view, int128 units) noexcept nogil:
     """Add to this run's total."""
     cdef Py_ssize_t at = 0, room = TOTAL_ROOM
+    # No blind write competes with a score.
+    cdef bint is_backdated = work.kinds[i] == ADD_KIND
     cdef uint64_t stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom))
     if stamp == 0:
         return CLOCK_STATUS
@@ -344,8 +346,8 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
         # A write before it was refused, so the set is longer than was expected.
         return AGAIN_STATUS
     work.set_offsets[i + 1] += put_increment(
-        work.sets + work.set_offsets[i], source, view.bottom, work.actor, stamp, units,
-        work.series_earliest if work.kinds[i] == ADD_KIND else 0,
+        work.sets + work.set_offsets[i], source, view.bottom, work.actor, &stamp, units,
+        work.series_earliest if is_backdated else 0, work.stamp_earliest if is_backdated else 0,
     )
     work.stamp_last = max(work.stamp_last, stamp)
     return OK_STATUS

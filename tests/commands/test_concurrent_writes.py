@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from sadik.kernels import digest
-from tests.commands.nodes import OK, Caller, Error, Nodes, serving
+from tests.commands.nodes import OK, Caller, Error, Nodes, serving, slow_link
 from tests.network import pass_ms
 from tests.node.cluster import BUCKET, run
 
@@ -26,6 +26,7 @@ SCRIPTS = {
     "SWAP_IN_ALL": "if redis.call('HVALS', KEYS[1])[1] == 'old' then "
     "redis.call('HSET', KEYS[1], 'f', 'stale') end",
     "DROP_FIELD": "if redis.call('HGET', KEYS[1], 'f') == 'old' then redis.call('HDEL', KEYS[1], 'f') end",
+    "RESET_FIELD": "return {redis.call('HGET', KEYS[1], 'f'), redis.call('HSET', KEYS[1], 'f', 0)}",
     "COUNT": "return redis.call('INCR', KEYS[1])",
     "SET_ALL": "for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1]) end",
 }
@@ -112,6 +113,46 @@ def test_a_set_is_either_answered_or_kept(update):
                 send(first, update, key), send(second, "SET $ new", key, rng.uniform(0, 0.02))
             )
             assert [old, await first("GET", key)].count("new") == 1
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("before", "updates", "write", "delay_s"),
+    [
+        ("INCR $", "INCR $; GETSET $ 0", "SET", 0.2),
+        ("INCR $", "INCR $; GETSET $ 0", "SET", 0.7),
+        ("INCR $", "INCRBYFLOAT $ 1; GETDEL $", "SET", 0.7),
+        ("INCR $", "MULTI; INCR $; GETSET $ 0; EXEC", "SET", 0.7),
+        ("INCR $", "INCR $; APPEND $ 0; GETSET $ 0", "SET", 0.7),
+        ("INCR $", "INCR $; GETDEL $; SETNX $ 0", "SET", 0.7),
+        ("SET $ 5", "INCR $; GETDEL $", "SET", 0.2),
+        ("", "INCR $; GETSET $ 0; INCR $; GETSET $ 0", "SET", 0.2),
+        ("INCR $", "INCR $; EXPIRE $ 100; INCR $; GETSET $ 0", "SET", 0.2),
+        ("INCR $; EXPIRE $ 100", "PERSIST $; GETDEL $", "SET", 0.2),
+        ("HINCRBY $ f 1", "HINCRBY $ f 1; EVAL RESET_FIELD 1 $", "HSET", 0.7),
+        ("HSET $ f 5", "HINCRBYFLOAT $ f 1; EVAL RESET_FIELD 1 $", "HSET", 0.2),
+        ("HSET $ f 5", "HEXPIRE $ 100 FIELDS 1 f; EVAL RESET_FIELD 1 $", "HSET", 0.2),
+        ("HINCRBY $ f 1", "HEXPIRE $ 100 FIELDS 1 f; EVAL RESET_FIELD 1 $", "HSET", 0.2),
+        ("HSET $ f 5 g 1", "HGETDEL $ FIELDS 1 f; HSETNX $ f 0", "HSET", 0.7),
+        ("HSET $ f old g 1", "EVAL DROP_FIELD 1 $; HSETNX $ f 0", "HSET", 0.7),
+    ],
+)
+def test_a_chain_of_updates_never_hides_a_blind_write_that_all_have_missed(before, updates, write, delay_s):
+    """Each update ranks just above the one before it, so every link of the chain must be backdated."""
+
+    async def story(nodes: Nodes) -> None:
+        key = nodes.keys_of(NAMES)[0].decode()
+        near, far, field = nodes.caller("n1"), nodes.caller("n3"), "f" if write == "HSET" else ""
+        for name in ("n1", "n2"):
+            slow_link(nodes, name, "n3", delay_s)
+        await send(near, before, key)
+        await nodes.pass_s(20)
+        _, replies = await asyncio.gather(
+            send(far, f"{write} $ {field} 7000", key), send(near, updates, key, 0.8 * delay_s)
+        )
+        assert "700" not in repr(replies)
+        assert await send(near, f"{'HGET' if field else 'GET'} $ {field}", key) == ["7000"]
 
     play(story)
 

@@ -29,9 +29,15 @@ def test_twins_read_alike(data: bytes, floor: int, element: bool) -> None:
     assert native.is_typed(data) == reference.is_typed(data)
 
 
-@given(typed_sets(), st.integers(0, 3).map(stamp), st.integers(1, 3), st.integers(-(2**80), 2**80))
-def test_twins_count_alike(data: bytes, bottom: int, actor: int, delta: int) -> None:
-    arguments = data, bottom, actor, stamp(4), delta
+@given(
+    typed_sets(),
+    st.integers(0, 3).map(stamp),
+    st.integers(1, 3),
+    st.integers(-(2**80), 2**80),
+    st.tuples(*[st.just(0) | st.integers(-3, 6).map(stamp)] * 2),
+)
+def test_twins_count_alike(data: bytes, bottom: int, actor: int, delta: int, limits: tuple[int, int]) -> None:
+    arguments = data, bottom, actor, stamp(4), delta, *limits
     counted = native.increment(*arguments)
     assert counted == reference.increment(*arguments)
     again = native.increment(counted, bottom, actor, stamp(5), delta)
@@ -153,7 +159,19 @@ def test_floor_beyond_all_stamps_hides_all() -> None:
     st.just(0) | st.integers(-3, 3).map(stamp),
 )
 def test_twins_tell_alike_who_is_ahead(data: bytes, known: bytes, actor: int, since: int) -> None:
-    assert native.is_ahead(data, known, actor, since) == reference.is_ahead(data, known, actor, since)
+    for reach in (0, 2 << 16, UINT64_MAX):
+        arguments = data, known, actor, since, reach
+        assert native.is_ahead(*arguments) == reference.is_ahead(*arguments)
+
+
+@TWINS
+def test_the_dot_of_an_increment_is_backdated_but_not_below_its_series(twin: Any) -> None:
+    first = twin.increment(b"", 0, 7, stamp(9), 1, stamp(3), stamp(1))
+    second = twin.increment(first, 0, 7, stamp(10), 1, stamp(8), stamp(2))
+    third = twin.increment(second, 0, 7, stamp(11), 1, stamp(9), stamp(5))
+    assert [*map(versions.stamp_max, (first, second, third))] == [stamp(3) + 128, stamp(3) + 129, stamp(5)]
+    assert twin.is_ahead(third, second, 7, stamp(11), stamp(11) - stamp(5))
+    assert not twin.is_ahead(third, second, 7, stamp(11), stamp(11) - stamp(6))
 
 
 @TWINS

@@ -9,7 +9,7 @@ from typing import Any
 from sadik.features.caches.replicas import EvictionProtocol
 from sadik.features.collections.collector import CollectionCollector
 from sadik.features.collections.revival import Reviver
-from sadik.kernels import typed, versions
+from sadik.kernels import replica, typed, versions
 from sadik.node.data.fence import FencedBackdating
 from sadik.node.repair.exchange_rounds import Exchanges
 from tests.mutants.mutant import replaced, wrapped_handlers
@@ -65,6 +65,17 @@ def a_hidden_element_waits_for_its_key() -> Iterator[None]:
 def a_series_is_not_backdated() -> Iterator[None]:
     """A counter's first increment is added to a concurrent SET, although its reply does not include it."""
     with replaced(FencedBackdating, "series_earliest", lambda self, *arguments: 0):
+        yield
+
+
+@contextmanager
+def the_dot_of_an_increment_is_not_backdated() -> Iterator[None]:
+    """A reset that follows an increment hides a concurrent SET that both have missed."""
+    increment, apply = typed.increment, replica.apply
+    with (
+        replaced(typed, "increment", lambda *arguments: increment(*arguments[:6])),
+        replaced(replica, "apply", lambda *given, **named: apply(*given[:8], 0, *given[9:], **named)),
+    ):
         yield
 
 

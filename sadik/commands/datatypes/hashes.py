@@ -105,7 +105,12 @@ def hstrlen(call: Call) -> Reply:
 
 def hdel(call: Call) -> Reply:
     """HDEL key field [field ...]: the number of fields that were there."""
-    return remove(call, typed.HASH)
+    transaction = call.transaction
+    # The tombstones are not backdated, as on the fast path. But later commands may depend on the reply.
+    is_dependent, transaction.is_dependent = transaction.is_dependent, transaction.has_read
+    removed = remove(call, typed.HASH)
+    transaction.is_dependent = is_dependent
+    return removed
 
 
 def remove(call: Call, kind: int) -> Reply:

@@ -62,7 +62,7 @@ cdef class Transaction(RecordOwner):
     cpdef overwrite(self)
     @cython.locals(elements=UsedElements)
     cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
-    cdef uint64_t _backdated(self, uint64_t known, uint64_t fresh) except? 0
+    cpdef uint64_t update_earliest(self) except? 0
     @cython.locals(cached=CacheEntry)
     cdef bint _is_unchanged(self, Record owner, UsedElements elements) except -1
     @cython.locals(record=Record, elements=UsedElements)

@@ -283,13 +283,14 @@ class Transaction(RecordOwner):
                     # A counter or collection has expired.
                     known = record.bottom
                 is_backdated = True
-        elif deletes or record.element_kind >= _LIST:
-            return fresh
-        elif self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
-            elements = record.owner.collection
-            is_backdated = record.is_current or elements.is_compared
+        else:
+            if self.is_dependent and record.element_kind == _HASH and not record.is_foreign:
+                elements = record.owner.collection
+                is_backdated = record.is_current or elements.is_compared
+            if not is_backdated and (deletes or record.element_kind >= _LIST):
+                return fresh
         if is_backdated:
-            stamp = self._backdated(known, fresh)
+            stamp = min(fresh, max(known + 1, self.update_earliest()))
             return stamp if stamp > self._store.backdating.fence else self.fenced(record, known, stamp, fresh)
         if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
             if fresh > self._stamp_limit:
@@ -298,11 +299,12 @@ class Transaction(RecordOwner):
             self._step_stamp = fresh
         return self._step_stamp
 
-    def _backdated(self, known: int, fresh: int) -> int:
+    def update_earliest(self) -> int:
+        """The least stamp of this transaction's backdated writes (``RecordOwner``)."""
         if not self._earliest:
             self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
             self._earliest = max(self._earliest, self._store.backdating.floor)
-        return min(fresh, max(known + 1, self._earliest))
+        return self._earliest
 
     def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
         """Raise a backdated stamp above the failed updates of earlier coordinators (``RecordOwner``)."""
@@ -313,7 +315,7 @@ class Transaction(RecordOwner):
         return max(stamp, min(least, fresh))
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """Backdate the increments of strings and fields, which race with blind writes (``RecordOwner``)."""
+        """Backdate increments and TTLs of strings and fields, which blind writes race (``RecordOwner``)."""
         if not self.asks or record.is_foreign or record.element_kind > _HASH:
             return 0
         return self._store.backdating.series_earliest(fresh, self.bucket.evicts)

@@ -217,7 +217,8 @@ def apply(
             place ASKING. So do the later operations on its key, and on a few other keys, unless they are
             AGAIN.
         stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
-            on that is above all it knows, its floor, and the expiry of a counter or collection.
+            on that is above all it knows, its floor, and the expiry of a counter or collection. It is
+            also the ``dot_earliest`` of ``typed.increment`` for an ADD.
         series_earliest: The ``earliest`` of ``typed.increment`` for an ADD.
         run_context: Runs a CONTEXT_GET or CONTEXT_PUT, given its index and its key's set (None if that is
             unreadable). It returns the answer and a put's new set, or None for AGAIN, and must not change the
@@ -456,7 +457,7 @@ def _add(
     if not stamp:
         return columns.CLOCK, b""
     return columns.OK, increment(
-        current, view.bottom, clock.actor, stamp, amount * _UNIT, clock.series_earliest
+        current, view.bottom, clock.actor, stamp, amount * _UNIT, clock.series_earliest, clock.stamp_earliest
     )
 
 

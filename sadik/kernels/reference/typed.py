@@ -69,7 +69,7 @@ __all__ = [
 TOTAL: Final = 2
 HEAD: Final = 3
 FOLD: Final = 0
-"""The actor of the folded total, which includes each series that ended at or before its stamp."""
+"""The actor of the folded total, which includes each series that ended at or before its timestamp."""
 EXPIRED: Final = 1
 """The kind of a tombstone that replaces an expired value. It hides all that began before that expiry."""
 SET: Final = 1
@@ -79,7 +79,7 @@ LIST: Final = 4
 STREAM: Final = 5
 
 _QUIET: Final = 864_000_000 << 16
-"""Ten days in stamps."""
+"""Ten days in timestamps."""
 _SERIES_GAP: Final = 128
 """Half of ``stamps.GAP``: a series starts above concurrent backdated updates, but below blind writes."""
 _TOTAL: Final = struct.Struct("<Q16s")
@@ -92,7 +92,7 @@ class View(NamedTuple):
     Attributes:
         kind: The kind of the collection, or 0 for none.
         expires_at_ms: -1 for never.
-        bottom: Values that began at or below this stamp are hidden.
+        bottom: Values that began at or below this timestamp are hidden.
         value: The string that is shown.
         total: Sum of the totals that count, in units of 10**-17; None where there are none.
     """
@@ -110,7 +110,7 @@ def is_typed(data: Buffer) -> bool:
 
 
 def _series(value: Value) -> tuple[int, int] | None:
-    """First stamp and sum of a total, None for other values."""
+    """First timestamp and sum of a total, None for other values."""
     if value.kind != TOTAL or value.flags == TOMBSTONE or len(value.payload) != _TOTAL.size:
         return None
     since, total = _TOTAL.unpack(value.payload)
@@ -143,7 +143,7 @@ def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: i
 
 
 def _end_of(value: Value) -> int:
-    """The stamp up to which the expiry of a value ends a key."""
+    """The timestamp up to which the expiry of a value ends a key."""
     return max(min(value.expires_at_ms, 2**48 - 1) << 16, value.stamp)
 
 
@@ -187,12 +187,12 @@ def _field_head(value: Value) -> tuple[int, int, int] | None:
 
 
 def written_at(value: Value) -> int:
-    """The stamp under which a value of an element competes."""
+    """The timestamp under which a value of an element competes."""
     return head[0] if (head := _field_head(value)) else value.stamp
 
 
 def _passed(value: Value, began: int, now_ms: int) -> int | None:
-    """The expiry of a field's value as a stamp; None if it has not passed."""
+    """The expiry of a field's value as a timestamp; None if it has not passed."""
     is_dead = value.flags == TOMBSTONE
     expiry = int.from_bytes(value.metadata[_HEAD.size :], "little") if is_dead else value.expires_at_ms
     end = max(min(expiry, 2**48 - 1) << 16, value.stamp) if expiry else 0
@@ -300,12 +300,16 @@ def created(data: bytes, kind: int) -> int:
     return max([head[1] for head in heads if head[2] == kind], default=0)
 
 
-def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int, earliest: int = 0) -> bytes:
+def increment(
+    data: Buffer, bottom: int, actor: int, stamp: int, delta: int, earliest: int = 0, dot_earliest: int = 0
+) -> bytes:
     """``data`` after an increment by ``delta`` units: the actor's series goes on, or begins.
 
     Args:
-        earliest: If it is not 0, a new series is backdated to just above this stamp and all that the set
-            knows. A concurrent SET then resets it. The increment's dot still has ``stamp``.
+        earliest: If it is not 0, a new series is backdated to just above this timestamp and all that the set
+            knows. A concurrent SET then resets it.
+        dot_earliest: If it is not 0, the dot is backdated, at most to this timestamp and to the start of its
+            series. The next update ranks above the dot, and would otherwise hide that SET.
     Raises:
         InvalidRequest: ``stamp`` is not greater than all that the set knows.
         OverflowError: ``delta`` has more than 128 bits.
@@ -328,6 +332,8 @@ def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int, ear
             values.remove(value)
             break
     values = [value for value in values if not (series := _series(value)) or series[0] > bottom]
+    if dot_earliest:
+        stamp = min(stamp, max(known + 1, since, dot_earliest))
     name = mix(actor ^ since)
     total = _TOTAL.pack(since, delta.to_bytes(16, "little", signed=True))
     return packed(
@@ -335,13 +341,17 @@ def increment(data: Buffer, bottom: int, actor: int, stamp: int, delta: int, ear
     )
 
 
-def is_ahead(data: Buffer, known: Buffer, actor: int, since: int) -> bool:
-    """Whether ``data`` is ahead of ``known`` only by writes of this actor, from the stamp ``since`` on."""
+def is_ahead(data: Buffer, known: Buffer, actor: int, since: int, reach: int = 0) -> bool:
+    """Whether ``data`` is ahead of ``known`` only by writes of this actor, from the timestamp ``since`` on.
+
+    Args:
+        reach: The number of timestamps by which the dot of an increment may be backdated.
+    """
     (entries, values), (before, known_values) = decode(data), decode(known)
-    own = {actor, ephemeral(actor)}
+    least = {actor: since, ephemeral(actor): since}
     for value in [*values, *known_values]:
         if (series := _series(value)) and value.actor == mix(actor ^ series[0]):
-            own.add(value.actor)
+            least.setdefault(value.actor, since - reach)
     seen = dict(before)
     news = {name: stamp for name, stamp in entries if stamp > seen.get(name, 0)}
-    return bool(news) and news.keys() <= own and min(news.values()) >= since
+    return bool(news) and all(name in least and stamp >= least[name] for name, stamp in news.items())

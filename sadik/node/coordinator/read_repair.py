@@ -14,7 +14,7 @@ import numpy as np
 
 from sadik.env.policy_guard import PolicyGuard
 from sadik.errors import SadikError, StorageError
-from sadik.ids import NodeId
+from sadik.ids import NodeId, stamp_at
 from sadik.kernels import batch as columns
 from sadik.kernels import replica, typed, versions
 from sadik.members.view import View
@@ -69,7 +69,7 @@ def learn_differences(
 
     Args:
         instruments: Count the reads that were answered before these sets came.
-        underway: This node's writes from this stamp on may still be on their way; 0 if none is.
+        underway: This node's writes from this timestamp on may still be on their way; 0 if none is.
     Returns:
         A byte for each of the operations ``index``, 1 if the replica's answer counts.
     """
@@ -88,7 +88,7 @@ def learn_differences(
             if (
                 readable
                 and has_copy
-                and _is_in_step(one, flight.before(i), store.actor, flight.applied_at, underway)
+                and _is_in_step(one, flight.before(i), store, flight.applied_at, underway)
             ):
                 continue
             known = flight.merged.get(i) or flight.after(i)
@@ -112,15 +112,16 @@ def learn_differences(
     return bytes(good)
 
 
-def _is_in_step(one: bytes, before: bytes, actor: int, began: int, underway: int) -> bool:
+def _is_in_step(one: bytes, before: bytes, store: Store, began: int, underway: int) -> bool:
     """True if a replica differs only by recent writes of this node.
 
     The replica may have writes from the stamp ``began`` on, which are later than the read. A merge with them
     would tell two clients the same sum. Or the replica lacks writes that are under way, and needs no repair.
     """
-    if (before or began) and typed.is_ahead(one, before, actor, began):
+    actor, reach = store.actor, stamp_at(store.backdating.reach_ms)
+    if (before or began) and typed.is_ahead(one, before, actor, began, reach):
         return True
-    is_behind = underway > 0 and typed.is_ahead(before, one, actor, underway)
+    is_behind = underway > 0 and typed.is_ahead(before, one, actor, underway, reach)
     return is_behind and versions.merge(before, one) == before
 
 
@@ -130,6 +131,7 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
     It does so by a write that is newer than the read's result, and older than the read.
 
     Each writer's version counts by itself, so a write that began after the read hides no earlier one.
+    Increments prove nothing, because their dots are backdated.
     """
     if flight.shown is None:
         flight.shown = {}
@@ -137,7 +139,9 @@ def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
     if shown is None or not late:
         return False
     newest = versions.stamp_max(shown) if shown else 0
-    if not any(newest < stamp < flight.applied_at for _, stamp in versions.context(late)):
+    entries, values = versions.decode(late)
+    series = {value.actor for value in values if value.kind == typed.TOTAL}
+    if not any(newest < stamp < flight.applied_at for actor, stamp in entries if actor not in series):
         return False
     flight.shown[i] = None
     return True

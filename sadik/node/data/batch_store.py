@@ -298,8 +298,7 @@ class BatchStore(RecordOwner):
         if has_asked or (gap and columns.ADD in batch.kinds):
             backdating, is_cache = self.backdating, True in [span.bucket.evicts for span in batch.spans]
             series_earliest = backdating.series_earliest(stamp_first, is_cache)
-            if has_asked:
-                earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.floor)
+            earliest = max(backdating.earliest(now_ms, self.horizon, is_cache), backdating.floor)
         stamp_last = replica.apply(
             batch,
             stored,

@@ -18,6 +18,7 @@ cdef class DotSource:
 cdef class RecordOwner(DotSource):
     cpdef bint has_elements(self, Record record) except -1
     cpdef uint64_t stamp_of_write(self, Record record, uint64_t known, uint64_t fresh, bint deletes, bint may_repeat) except? 0
+    cpdef uint64_t update_earliest(self) except? 0
     cpdef before_change(self, Record record, bint ends_key)
 
 
@@ -54,8 +55,9 @@ cdef class Record:
     cdef bytes _metadata(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
-    @cython.locals(stamp=uint64_t, current=bytes)
+    @cython.locals(stamp=uint64_t, known=uint64_t, current=bytes)
     cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*, bint may_lapse=*)
+    cdef uint64_t _ttl_timestamp(self, uint64_t known) except? 0
     cpdef restore(self, bytes earlier)
     @cython.locals(floor=uint64_t, stored=uint64_t, covered=uint64_t, stamp=uint64_t, may_repeat=bint, gone_at_ms=int64_t, current=bytes)
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint is_backdated=*)

@@ -19,7 +19,7 @@ from sadik.node.data import amounts, field_heads, pruning
 
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16
-"""An hour in stamps. It is far less than the least horizon, after which replaced values are forgotten."""
+"""An hour in timestamps. It is far less than the least horizon, after which replaced values are forgotten."""
 SERIES_MAX: Final = 1024
 """The most totals of one counter. Each run of a node that coordinates increments adds one."""
 _FEW_TOTALS_BYTES: Final = 1024
@@ -34,7 +34,7 @@ _UNIT: Final = amounts.UNIT
 
 
 class DotSource:
-    """The base class of all sources of new dots: an actor, and stamps that only rise.
+    """The base class of all sources of new dots: an actor, and timestamps that only rise.
 
     Attributes:
         horizon: Entries without values may be forgotten below this stamp: nobody holds what they cover.
@@ -45,7 +45,7 @@ class DotSource:
         self.horizon = horizon
 
     def stamp_above(self, stamp: int) -> int:
-        """A stamp greater than ``stamp`` and than every stamp given before.
+        """A timestamp greater than ``stamp`` and than every timestamp given before.
 
         Raises:
             ClockError: It would lie further ahead of the wall clock than allowed.
@@ -95,7 +95,11 @@ class RecordOwner(DotSource):
         return stamp
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """The stamp to which a new series of increments may be backdated; 0 if it may not be."""
+        """The timestamp to which a new series of increments or a TTL may be backdated; 0 if it may not be."""
+        return 0
+
+    def update_earliest(self) -> int:
+        """The timestamp to which an update may be backdated; 0 if it may not be."""
         return 0
 
     def before_change(self, record: Record, ends_key: bool) -> None:
@@ -348,8 +352,11 @@ class Record:
                 self._write(None, 0, shown or b"", self._expires_at_ms, self._metadata())
         self._look()
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
-        earliest = 0 if self.journal is None else self.journal.series_earliest(self, stamp)
-        written = typed.increment(self.stored, self.bottom, self.dot_source.actor, stamp, units, earliest)
+        earliest = dot_earliest = 0
+        if self.journal is not None and (earliest := self.journal.series_earliest(self, stamp)):
+            dot_earliest = self.journal.update_earliest()
+        actor = self.dot_source.actor
+        written = typed.increment(self.stored, self.bottom, actor, stamp, units, earliest, dot_earliest)
         if len(written) > _FEW_TOTALS_BYTES:
             entries, values = versions.decode(written)
             if len(values) > SERIES_MAX:
@@ -390,7 +397,7 @@ class Record:
         self._write_head(kind, 0, expires_at_ms, self._stamp_above(self.bottom) if ends_all else 0)
 
     def end_elements(self, floor: int) -> None:
-        """End all elements of a collection whose stamps are not above a floor. Raises as ``put``."""
+        """End all elements of a collection whose timestamps are not above a floor. Raises as ``put``."""
         self._look()
         if floor > self.bottom:
             self._write_head(self.seen_kind, 0, self._expires_at_ms, floor)
@@ -428,7 +435,7 @@ class Record:
             proven: ``Store.proven_for``.
         """
         view, dot_source = self._whole_view(), self.dot_source
-        stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
+        stamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.bottom))
         forgotten = max(proven, dot_source.horizon)
         written = field_heads.with_expiry(
             self.stored, view, dot_source.actor, stamp, expires_at_ms, forgotten
@@ -440,7 +447,7 @@ class Record:
     def expire(self, expires_at_ms: int) -> None:
         """Give a key that exists another expiry, -1 for none. Raises as ``put``.
 
-        A string is written again, with a stamp just above its old one, but at most an hour old. So a
+        A string is written again, with a timestamp just above its old one, but at most an hour old. So a
         concurrent write at another node wins, and no client's new value is lost.
         """
         self._look()
@@ -463,7 +470,8 @@ class Record:
         current = self.stored
         floor = max(floor, self.bottom)
         # The stamp right above a delete is that of ``pruning.reopen``.
-        stamp = self._stamp_above(max(versions.stamp_max(current), floor) + 1)
+        known = max(versions.stamp_max(current), floor) + 1
+        stamp = self._stamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
         metadata = b"\1" if may_lapse else b""
         if not (self._value_stop or self._has_total):
@@ -484,8 +492,17 @@ class Record:
         # A counter was created with the oldest of its parts.
         payload = typed.head_payload(floor, (created or stamp) if kind else min(starts), kind)
         kept.append(versions.Value(actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
-        known = sorted(seen.items())
-        self._set_stored(versions.encode(_newest_entries(known, kept), sorted(kept)), False)
+        self._set_stored(versions.encode(_newest_entries(sorted(seen.items()), kept), sorted(kept)), False)
+
+    def _ttl_timestamp(self, known: int) -> int:
+        """Return the backdated timestamp for the head of a counter or field.
+
+        The next update ranks above the head, and must lose to a blind write that both have missed. The reach
+        is only that of a series, because the timestamp also decides between concurrent TTLs.
+        """
+        fresh = self._stamp_above(known)
+        earliest = 0 if self.journal is None else self.journal.series_earliest(self, fresh)
+        return max(known, earliest) + 1 if 0 < earliest < fresh else fresh
 
     def delete(self, covers: versions.Entries | None = None) -> None:
         """Write a tombstone, which has a dot of its own like any value. Raises as ``put``."""
@@ -561,11 +578,11 @@ class Record:
             self.owner.extend_end(stamp)
 
     def _stamp_above(self, stored: int, known: int = 0) -> int:
-        """Return a new stamp above those of the key and of the write's context.
+        """Return a new timestamp above those of the key and of the write's context.
 
         Args:
-            stored: The greatest stamp that the key has.
-            known: The greatest stamp in the write's context.
+            stored: The greatest timestamp that the key has.
+            known: The greatest timestamp in the write's context.
         """
         try:
             return self.dot_source.stamp_above(max(stored, known))
@@ -608,7 +625,7 @@ def require_values(record: Record) -> None:
 
 
 def _before(stored: bytes, stamp: int) -> bytes:
-    """A version set without its values, in which a write can take the greatest stamp again."""
+    """A version set without its values, in which a write can take the greatest timestamp again."""
     return versions.encode([(actor, min(seen, stamp - 1)) for actor, seen in versions.context(stored)], [])
 
 

@@ -171,3 +171,23 @@ def test_a_replica_that_gets_a_write_and_a_later_read_in_one_turn_is_not_repaire
             assert not any(found.value for found in one.node("n1").instruments.repaired.values())
 
     run(story())
+
+
+def test_a_replica_that_gets_an_increment_and_a_later_read_in_one_turn_is_not_repaired() -> None:
+    """The increment's dot is backdated, so it looks older than the writes that are in flight."""
+
+    async def story() -> None:
+        async with cluster(3) as one:
+            key = one.keys_of(one.names)[0]
+            writer, reader = one.connect("n1"), one.connect("n1")
+            one.delay = lambda: 0.0
+            for name in ("n2", "n3"):
+                one.network.path("n1", name).clogged_until_s = one.loop.time() + 0.02
+            writer.send(b"INCR %b\r\n" % key)
+            await one.pass_s(0.01)
+            reader.send(b"GET %b\r\n" % key)
+            assert [await writer.wait(1), await reader.wait(1)] == [[b":1\r\n"], [b"$1\r\n1\r\n"]]
+            await one.pass_s(0.01)
+            assert not any(found.value for found in one.node("n1").instruments.repaired.values())
+
+    run(story())

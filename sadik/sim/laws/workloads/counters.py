@@ -13,7 +13,7 @@ from sadik.sim.laws.calls import Call, Words
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
-from sadik.sim.laws.workloads.workload import Thread, Workload
+from sadik.sim.laws.workloads.workload import LONG_TTL_MS, Thread, Workload
 
 _COUNTERS: Final[dict[str, tuple[Words, Words]]] = {
     "views": (("INCR", "views"), ("GET", "views")),
@@ -23,6 +23,9 @@ _COUNTERS: Final[dict[str, tuple[Words, Words]]] = {
 }
 """The increment and the read of each counter."""
 _HIT: Final = "local n = redis.call('incr', KEYS[1]) redis.call('pexpire', KEYS[1], ARGV[1]) return n"
+_TAKE_FIELD: Final = (
+    "local n = redis.call('hget', KEYS[1], 'field') redis.call('hset', KEYS[1], 'field', 0) return n"
+)
 
 
 class Counters(Workload):
@@ -33,19 +36,20 @@ class Counters(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._increments: dict[str, list[Call]] = {key: [] for key in _COUNTERS}
-        self._rival = self.client()
+        self._rival, self._collector = self.client(), self.client()
 
     def threads(self) -> list[Thread]:
         return [
             self.repeat(self._count, 0.15),
             self.repeat(self._count_everywhere, 0.8),
             self.repeat(self._reset, 0.2),
+            self.repeat(self._collect, 0.3),
         ]
 
     async def _reset(self, client: Client) -> None:
         """Race the first increment of a key or field against a blind write, while no takeover is likely."""
-        trial, key = self.trial, self.unique("reset:")
-        if trial.troubled.is_open:
+        key = self.unique("reset:")
+        if self.trial.troubled.is_open:
             return
         prefix, *names = self.rng.choice([("", key), ("H", key, "field")])
         write, increment = await self.race(
@@ -53,14 +57,46 @@ class Counters(Workload):
             self._rival(prefix + self.rng.choice(("INCRBY", "INCRBYFLOAT")), *names, 1),
         )
         read = await client(prefix + "GET", *names)
-        times = write.start_ms - trial.plan.skew_ms, read.end_ms
-        if (
-            all(call.done for call in (write, increment, read))
-            and increment.end_ms - times[0] < stamp_ms(SERIES_REACH)
-            and not (trial.troubled.meets(*times) or trial.is_sloppy(self.bucket, *times))
-            and (str(increment.reply), read.reply) not in (("1", "100"), ("101", "101"))
-        ):
+        is_explained = (str(increment.reply), read.reply) in (("1", "100"), ("101", "101"))
+        if self._is_within_reach(write, increment, read) and not is_explained:
             self.report_disorder("no order explains", write, increment, read)
+
+    async def _collect(self, client: Client) -> None:
+        """Race a blind write against an increment and a reset, which must either return or keep its value."""
+        rng, key = self.rng, self.unique("collect:")
+        if self.trial.troubled.is_open:
+            return
+        prefix, *names = rng.choice([("", key), ("H", key, "field")])
+        updates: list[Words] = [(prefix + "INCRBY", *names, 1)]
+        if rng.random() < 0.3 and not self.may_evict(has_ttl=True):
+            updates.append(
+                (prefix + "PEXPIRE", key, LONG_TTL_MS, *(("FIELDS", 1, "field") if prefix else ()))
+            )
+        resets: list[Words] = [("GETSET", key, 0), ("GETDEL", key)]
+        updates.append(("EVAL", _TAKE_FIELD, 1, key) if prefix else rng.choice(resets))
+        # The write is most easily missed by a transaction, which reads the replicas only once.
+        collect = self._collector.multi(updates) if rng.random() < 0.7 else self._last_of(updates)
+        write, reset = await self.race(client(prefix + "SET", *names, 100), collect)
+        read = await client(prefix + "GET", *names)
+        if self._is_within_reach(write, reset, read):
+            taken = reset.reply[-1] if isinstance(reset.reply, list) else reset.reply
+            if not {taken, read.reply} & {"100", "101"}:
+                self.report_disorder("a write is neither read nor kept", write, reset, read)
+
+    async def _last_of(self, updates: list[Words]) -> Call:
+        """Send a pipeline, and return its first call that has failed, or else its last one."""
+        calls = await self._collector.pipeline(updates)
+        return next((call for call in calls if not call.done), calls[-1])
+
+    def _is_within_reach(self, write: Call, update: Call, read: Call) -> bool:
+        """Return True if all calls have succeeded, and a new series is backdated below the blind write."""
+        trial = self.trial
+        times = write.start_ms - trial.plan.skew_ms, read.end_ms
+        return (
+            all(call.done for call in (write, update, read))
+            and update.end_ms - times[0] < stamp_ms(SERIES_REACH)
+            and not (trial.troubled.meets(*times) or trial.is_sloppy(self.bucket, *times))
+        )
 
     async def _count_everywhere(self, client: Client) -> None:
         """Raise all counters at all nodes at once, which exposes a key that has two coordinators."""
