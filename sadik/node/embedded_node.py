@@ -164,13 +164,15 @@ class EmbeddedNode(Node):
             partial(self._property_changes.change, bucket, document),
             self.buckets.properties(bucket),
         )
-        if with_changes(known, document).n == known.n:
+        if (n := with_changes(known, document).n) == known.n:
             await change()
         else:
             await self._node_changes.retry(change, timeout_ms)
         if any(one.bucket == bucket for one in self.members.state.layout.resized):
             await self._node_changes.wait_for_rebalancing(timeout_ms)
         await self.members.gossip_with_all()
+        if "n" in changes and self.buckets.properties(bucket).n != n:
+            raise Unavailable("the change of n was reverted or replaced; repeat the call", maybe_applied=True)
         return self.properties(bucket=bucket)
 
     def _check_call(self, timeout_ms: int = TIMEOUT_MS) -> None:

@@ -42,7 +42,8 @@ from tests.node import (
 from tests.node.data import test_pruning
 from tests.node.purging import test_proofs
 from tests.node.rebalancing import test_moves_of_buckets
-from tests.sim import test_one_cluster, test_one_cluster_moves
+from tests.sim import test_doctor, test_one_cluster, test_one_cluster_moves
+from tests.sim.programs import test_operations
 
 _STORIES = {
     name: value
@@ -76,6 +77,8 @@ _CLAIMS = _STORIES | {
         test_levels,
         test_one_cluster,
         test_one_cluster_moves,
+        test_doctor,
+        test_operations,
         test_copying,
         test_catching_up,
         test_endings,

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from sadik.comms.dial import ForeignCallers
 from sadik.members import proof_record
+from sadik.members.commits import Commits
 from sadik.members.levels import MemberLevels
+from sadik.members.node_changes import NodeChanges
 from sadik.members.own_record import OwnRecord
 from sadik.members.records import NodeRecordTable
 from sadik.members.state import Member
+from sadik.node import joining
 from tests.mutants.mutant import mutant, replaced
 
 
@@ -62,6 +67,41 @@ def a_stored_level_outlives_a_downgrade() -> Iterator[None]:
 def a_downgrade_hides_a_partial_proof() -> Iterator[None]:
     """A node reads only the field that 0.4.0 leaves out, and refuses a downgraded peer as an old copy."""
     with replaced(proof_record, "_last_number", lambda recorded, partial: max(recorded, partial).number):
+        yield
+
+
+@mutant("membership", claims=("test_a_wiped_founder_without_seeds_rejoins_its_cluster",))
+def a_founder_ignores_its_former_peers() -> Iterator[None]:
+    """A wiped node without seeds founds a second cluster, although the members of its first one dial it."""
+    with replaced(joining, "_rejoin", lambda *arguments: asyncio.sleep(0)):
+        yield
+
+
+@mutant("membership", claims=("test_a_founder_that_missed_its_cluster_reports_the_peers_that_dial_it",))
+def dials_of_another_cluster_go_unreported() -> Iterator[None]:
+    """A wiped node has founded a second cluster during a network partition, and its doctor is content."""
+    with replaced(ForeignCallers, "note", lambda self, node: None):
+        yield
+
+
+@mutant("membership", claims=("test_a_change_that_would_copy_to_a_dead_node_is_refused",))
+def a_change_that_needs_a_dead_node_is_committed() -> Iterator[None]:
+    """An embedded node commits a layout that gives data to a dead node, so its rebalancing never ends."""
+    with replaced(NodeChanges, "_check", lambda *arguments: None):
+        yield
+
+
+@mutant(
+    "membership",
+    claims=(
+        "test_force_ends_a_rebalancing_whose_majority_is_lost",
+        "test_a_forced_revert_ends_a_rebalancing_whose_majority_is_lost",
+    ),
+)
+def a_forced_revert_needs_a_majority() -> Iterator[None]:
+    """A cluster that has lost most of its nodes during a rebalancing can never change its layout again."""
+    take_back = Commits.take_back
+    with replaced(Commits, "take_back", lambda self, force=False: take_back(self)):
         yield
 
 

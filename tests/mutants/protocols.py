@@ -159,9 +159,10 @@ PROTOCOLS = {
         "sim/programs/test_operations.py features/operations/test_node_down.py",
     ),
     "embedding": Protocol(
-        "node/embedded*.py node/joining.py members/node_changes.py members/commits.py::_win_vote",
-        "sim/programs/test_operations.py node/test_embedded.py node/test_node.py",
-        "sim/programs/test_world.py sim/programs/test_cart.py",
+        "node/embedded*.py node/joining.py members/node_changes.py members/commits.py::_win_vote "
+        "node/rebalancing/moves.py::obstacle api/overview/refusals.py",
+        "sim/programs/test_operations.py node/test_embedded.py node/test_node.py sim/test_doctor.py",
+        "sim/programs/test_world.py sim/programs/test_cart.py sim/programs/test_embedded_run.py",
     ),
     "lifecycle": Protocol(
         "node/*.py",

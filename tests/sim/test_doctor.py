@@ -168,7 +168,7 @@ def test_a_wiped_founder_without_seeds_rejoins_its_cluster(await_layout):
     async def story(operator):
         assert await operator.write("n2")
         await operator.start_empty("n1", seed_nodes=(), await_layout=await_layout)
-        await operator.cluster.wait_until(operator.cluster.is_ready, "the nodes agree", 20)
+        assert await until(operator.cluster.is_ready, 20_000)
         assert (await operator.ask("GET", "/v1/kv/app/key")).ok
 
     operate(story, 3)

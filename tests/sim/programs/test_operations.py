@@ -313,6 +313,19 @@ async def test_removing_a_dead_node_reverts_the_rebalancing_that_waits_for_it(wo
     assert not await lost(b)
 
 
+@simulated
+async def test_a_change_of_n_fails_if_its_rebalancing_is_reverted(world, nodes):
+    a, b, *_ = await nodes.form("abcde")
+    await fill(a, w=3)
+    raising = asyncio.ensure_future(a.set_properties(n=4))
+    assert await until(lambda: not b.members.state.layout.is_settled, 10_000, 0.0001)
+    world.crash("e")
+    await b.remove_nodes("e")
+    with pytest.raises(Unavailable, match="reverted"):
+        await raising
+    assert (await a.set_properties(n=4))["n"] == 4
+
+
 @pytest.mark.parametrize("step", [COPYING, SWITCHED], ids=["copying", "switched"])
 @pytest.mark.parametrize(("old", "new"), [("a", "de"), ("abcde", "f")], ids=["new nodes", "old nodes"])
 @simulated
