@@ -64,7 +64,7 @@ class Queue(Handle):
     """Jobs in the order of their arrival. ``async for`` waits for jobs until its loop is left.
 
     A job leaves the queue when a worker receives it. If a node dies at that moment, the job may be lost.
-    In an exact bucket the job may be lost instead, so the loop raises ``Unavailable`` with ``maybe_applied``.
+    In a strongly consistent bucket the loop then raises ``Unavailable`` with ``maybe_applied``.
     """
 
     async def put(self, *jobs: Key) -> int:
@@ -100,7 +100,7 @@ class Queue(Handle):
         except Unavailable as error:
             if error.maybe_applied and self._cluster.is_exact:
                 raise
-            # In a plain bucket a job that has not arrived stays in the queue, so the pop may be repeated.
+            # An eventually consistent queue stays available. The failed pop may have taken a job.
             await asyncio.sleep(_PAUSE_S)
             return []
         return reply[1:] if isinstance(reply, list) else []

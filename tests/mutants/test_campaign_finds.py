@@ -10,7 +10,7 @@ import pytest
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Law
-from tests.mutants import endings, lone_decisions
+from tests.mutants import endings, lone_decisions, python_client
 
 SEEDS = range(1, 301)
 REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
@@ -31,6 +31,10 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
         (lone_decisions.a_node_behind_a_broken_link_counts_as_down, Law.ORDER, "counters", "break_links"),
         (lone_decisions.a_paused_node_runs_old_input, Law.GONE, "orders", "pause"),
         (lone_decisions.a_stand_in_reads_only_its_own_site, Law.KEPT, "tickets", "lose_home"),
+        (python_client.an_expired_key_is_a_stale_read, Law.ENDS, "logins", ""),
+        (python_client.a_key_with_a_ttl_is_never_stale, Law.KEPT, "logins", ""),
+        (python_client.a_context_has_no_cutoff, Law.ENDS, "logins", ""),
+        (python_client.an_unanswered_write_is_sent_again, Law.HONEST, "python counters", ""),
     ],
 )
 def test_a_bug_is_found_within_300_seeds(bug, law, workload, act):

@@ -119,6 +119,10 @@ async def test_a_lost_write_is_a_stale_read(sites, client, past, older):
     await client.put("key", b"lost", ttl_ms=ttl_ms, w=1)
     sites.cluster.nodes[first].kill()
     await asyncio.sleep(3)
+    if past == "conversion":
+        assert (
+            await sites.request(others[0], "PATCH", "/v1/buckets/0", b'{"siblings_max": 9}')
+        ).status == 200
     with pytest.raises(StaleRead) as raised:
         await client.get("key")
     assert raised.value.reply.value == older

@@ -74,5 +74,5 @@ class Purges:
 
     def _cutoff(self, bucket: Bucket, least: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
-        converted = bucket.stamp if bucket.life else 0
+        converted = bucket.stamps.of("consistent") if bucket.life else 0
         return max(least, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

@@ -30,6 +30,8 @@ _ABSENCE_SHARE: Final = 0.1
 _NODES_WITH_ABSENCE: Final = (*[3] * 16, *[4] * 18, *[5] * 7, 6, 6, 7, 8, 10, 12)
 _ACTS_WITH_ABSENCE: Final = ("remove_bucket", "restore", "old_copy")
 _BURST_SHARE: Final = 0.25
+_PYTHON_SHARES: Final = {"logins": 0.2, "python calls": 0.1, "python counters": 0.15}
+_DEFAULT_TTL_SHARE: Final = 0.3
 _ADMINISTRATION_SHARE: Final = 0.2
 _OVERLOAD_SHARE: Final = 0.12
 _BACKPRESSURE_SHARE: Final = 0.1
@@ -118,6 +120,7 @@ def draw_trial(seed: int) -> TrialPlan:
     plan = replace(plan, episodes=episodes, buckets=plan.buckets + draw_buckets(rng, added, "extra"))
     plan = _with_bursts(random.Random(f"overload {seed}"), plan)
     plan = _with_administration(random.Random(f"administration {seed}"), plan)
+    plan = _with_python_clients(random.Random(f"python {seed}"), plan)
     plan = plan if shape is None else across_sites(of_sites, plan)
     return _with_overload(random.Random(f"crowd {seed}"), plan)
 
@@ -163,6 +166,16 @@ def _with_administration(rng: random.Random, plan: TrialPlan) -> TrialPlan:
         return plan
     first, *others = plan.buckets
     return replace(plan, buckets=(replace(first, workloads=(*first.workloads, "administration")), *others))
+
+
+def _with_python_clients(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """Add workloads of the Python client to some trials. Only logins can live with a short default TTL."""
+    names = [name for name, share in _PYTHON_SHARES.items() if rng.random() < share]
+    buckets = draw_buckets(rng, names, "python")
+    for bucket in buckets:
+        if bucket.workloads == ("logins",) and rng.random() < _DEFAULT_TTL_SHARE:
+            bucket.properties["ttl_ms"] = round(1000 * plan.beat_s)
+    return replace(plan, buckets=plan.buckets + buckets)
 
 
 def _with_absence(rng: random.Random, plan: TrialPlan, *, keeps_size: bool) -> TrialPlan:

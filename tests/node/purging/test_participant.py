@@ -8,6 +8,7 @@ from sadik.comms.messages import encode
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import versions
+from sadik.members.metadata import FieldStamps
 from sadik.members.proof_record import NO_PROOF, Proof
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.purging.messages import ProofRequest, ProofStep
@@ -100,7 +101,7 @@ def with_old_record():
 def test_a_record_is_outdated_if_its_tombstone_may_have_been_purged(purge, later):
     member, stamp, is_outdated = with_old_record()
     bucket = member.store.buckets.get(BUCKET)
-    bucket.stamp = stamp = stamp + later
+    bucket.stamps = FieldStamps(stamp := stamp + later)
     assert not is_outdated()
     member.proofs.forgotten = Proof(1, stamp) if purge == "proof" else NO_PROOF
     member.store.horizon = stamp if purge == "horizon" else 0

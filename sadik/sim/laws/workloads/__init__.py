@@ -16,7 +16,9 @@ from sadik.sim.laws.workloads.drafts import Drafts
 from sadik.sim.laws.workloads.events import Events
 from sadik.sim.laws.workloads.flushes import Flushes
 from sadik.sim.laws.workloads.journals import Journals
+from sadik.sim.laws.workloads.logins import Logins
 from sadik.sim.laws.workloads.orders import Orders
+from sadik.sim.laws.workloads.python_calls import PythonCalls, PythonCounters
 from sadik.sim.laws.workloads.queues import Bursts, ConsumerGroup, NumberedQueue, ReliableQueue
 from sadik.sim.laws.workloads.rankings import Rankings
 from sadik.sim.laws.workloads.sessions import Sessions
@@ -28,5 +30,6 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
     *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
     *(Commands, Drafts, Flushes, Journals, Orders, Tickets, Bursts, BankRun, Administration),
+    *(Logins, PythonCalls, PythonCounters),
 )
 WORKLOADS: Final = {one.name: one for one in _ALL}

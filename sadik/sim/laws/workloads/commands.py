@@ -8,7 +8,7 @@ from sadik.sim.laws.calls import Call
 from sadik.sim.laws.clients import Client
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
-from sadik.sim.laws.workloads.examples import EXAMPLES, Example, commands_of, state_of
+from sadik.sim.laws.workloads.examples import EXAMPLES, Example, Fixture, commands_of, state_of
 from sadik.sim.laws.workloads.workload import Thread, Workload
 
 
@@ -21,8 +21,7 @@ class Commands(Workload):
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
-        self._runs: list[tuple[str, Example, list[Call], str]] = []
-        """The hash tag, the example, its calls, and the state that they must leave."""
+        self._runs: list[tuple[str, Fixture, list[Call], tuple[str, ...]]] = []
 
     def threads(self) -> list[Thread]:
         return [
@@ -32,24 +31,37 @@ class Commands(Workload):
     async def run(self, client: Client, example: Example) -> None:
         """Run an example on new keys."""
         tag, fixture = self.unique("example"), example.fixture
-        setup = await client.pipeline(commands_of(fixture.setup, tag))
-        if not all(call.done for call in setup):
+        if not (setup := await self.set_up(client, fixture, tag)):
             return
-        await self.wait_for_clocks()
         calls = await client.pipeline(commands_of(example.commands, tag))
-        if self.may_lose_keys or self.may_evict(has_ttl=fixture.has_ttls):
+        if self.may_lose(fixture):
             return
         if all(call.done for call in calls):
-            self._runs.append((tag, example, setup + calls, example.after))
+            self.expect(tag, fixture, setup + calls, example.after)
         elif all(call.refused for call in calls) and not (fixture.has_ttls and self.properties.ttl_ms):
-            self._runs.append((tag, example, setup + calls, fixture.before))
+            self.expect(tag, fixture, setup + calls, fixture.before)
+
+    async def set_up(self, client: Client, fixture: Fixture, tag: str) -> list[Call]:
+        """Create the keys of a fixture. Returns the calls, or none if one has failed."""
+        setup = await client.pipeline(commands_of(fixture.setup, tag))
+        if not all(call.done for call in setup):
+            return []
+        await self.wait_for_clocks()
+        return setup
+
+    def may_lose(self, fixture: Fixture) -> bool:
+        return self.may_lose_keys or self.may_evict(has_ttl=fixture.has_ttls)
+
+    def expect(self, tag: str, fixture: Fixture, calls: list[Call], *states: str) -> None:
+        """Have the final reads check that some calls have left a fixture in one of ``states``."""
+        self._runs.append((tag, fixture, calls, states))
 
     async def finish(self) -> None:
-        commands = [words for tag, one, _, _ in self._runs for words in commands_of(one.fixture.read, tag)]
+        commands = [words for tag, fixture, _, _ in self._runs for words in commands_of(fixture.read, tag)]
         replies = iter(await self.audit_all(commands))
-        for _, example, calls, expected in self._runs:
-            reads = [next(replies) for _ in example.fixture.read.split(";")]
+        for _, fixture, calls, states in self._runs:
+            reads = [next(replies) for _ in fixture.read.split(";")]
             self.trial.verdict.counts["checked reads"] += 1
-            if all(read.done for read in reads) and (found := state_of(reads)) != expected:
-                law = self.unless_sloppy(Law.KEPT, *calls)
-                self.report(law, f"{calls[-1]} has left {found!r} instead of {expected!r}")
+            if all(read.done for read in reads) and (found := state_of(reads)) not in states:
+                law, expected = self.unless_sloppy(Law.KEPT, *calls), " or ".join(map(repr, states))
+                self.report(law, f"{calls[-1]} has left {found!r} instead of {expected}")

@@ -6,7 +6,7 @@ import random
 
 from sadik.sim.laws.calls import Call
 from sadik.sim.laws.clients import Client
-from sadik.sim.laws.context_clients import HttpClient, PythonClient
+from sadik.sim.laws.context_clients import HttpClient
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.workloads.workload import Thread, Workload
@@ -27,7 +27,7 @@ class Documents(Workload):
         return [self.repeat(self._edit, 0.15), self.repeat(self._edit, 0.15, http), self._edit_in_python()]
 
     async def _edit_in_python(self) -> None:
-        client = PythonClient(self.trial, self.bucket, self.rng)
+        client = self.python_client()
         try:
             await self.repeat(self._edit, 0.15, client)
         finally:

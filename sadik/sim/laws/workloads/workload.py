@@ -14,6 +14,7 @@ from sadik.node.buckets.properties import keeps_some_keys
 from sadik.node.buckets.property_documents import decode_properties
 from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.clients import Client
+from sadik.sim.laws.context_clients import PythonClient
 from sadik.sim.laws.ledger import Ledger
 from sadik.sim.laws.trial import Trial
 from sadik.sim.laws.verdict import Law
@@ -89,6 +90,11 @@ class Workload(ABC):
         """A new client of the workload's bucket or another one, with the options of ``Client``."""
         self._clients.append(Client(self.trial, bucket or self.bucket, self.rng, **options))
         return self._clients[-1]
+
+    def python_client(self) -> PythonClient:
+        """A new Python client of the workload's bucket."""
+        self._clients.append(client := PythonClient(self.trial, self.bucket, self.rng))
+        return client
 
     def any_client(self) -> Client:
         """A new client, which may be impatient."""
