@@ -29,21 +29,22 @@ PROTOCOLS = {
         "read_quorum,comparison_quorum node/coordinator/routing.py::ranks,_serving_by "
         "node/takeover/scopes.py::SiteScope",
         "node/quorums/test_witnesses.py node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
-        "slow_links/test_witness_choice.py slow_links/test_failback.py slow_links/test_sites.py",
+        "slow_links/test_witness_choice.py slow_links/test_failback.py",
     ),
     "failback": Protocol(
         "node/keyspace/failback.py node/takeover/stand_ins.py "
         "node/takeover/service.py::enable_stand_ins,_on_stand_in,ready_to_return,give_back,_follow_marks "
         "node/keyspace/pauses.py::replicated,_hold_or_release node/coordinator/routing.py::skipped "
         "node/quorums/selection.py::joint_quorums,serving_primaries",
-        "node/quorums/test_selection_rules.py node/coordinator/test_routes.py",
-        "slow_links/test_failback*.py",
+        "node/takeover/test_stale_marks.py node/quorums/test_selection_rules.py "
+        "node/coordinator/test_routes.py",
+        "node/keyspace/test_pauses.py slow_links/test_failback*.py",
     ),
     "stand-in": Protocol(
         "node/keyspace/stand_in_repair.py node/takeover/stand_ins.py::note_routes "
         "node/takeover/service.py::must_compare,note_compared,_routes_of "
         "node/quorums/selection.py::is_substitute,all_voters",
-        "slow_links/test_stand_ins.py node/quorums/test_selection_rules.py",
+        "node/takeover/test_stale_marks.py node/quorums/test_witnesses.py slow_links/test_stand_ins.py",
         "slow_links/test_failback*.py node/takeover/test_decisions.py",
     ),
     "contexts": Protocol(

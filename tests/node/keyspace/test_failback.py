@@ -54,7 +54,7 @@ class Node:
     async def replicated(self, request, repairing):
         assert repairing == request.returning
         self.begun.append((asyncio.get_running_loop().time(), request))
-        await asyncio.sleep(0.1)
+        await pass_ms(100)
         if request.bucket in self.refused:
             raise Unavailable("a node does not confirm")
         yield

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from sadik.env.listeners import Listeners
@@ -24,7 +22,7 @@ class Node:
         self.is_compared = True
 
     async def compare_with_live(self, timeout_ms):
-        await asyncio.sleep(1)
+        await pass_ms(1000)
         if (outcome := self.script.pop(0)) == "change":
             self.on_change()
         return outcome != "failure"

@@ -118,14 +118,15 @@ def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
     assert node.stand_ins.marks == {b"at a": ("a1", "a2")}
 
 
-@pytest.mark.parametrize("change", ["none", "old peer", "one site"])
+@pytest.mark.parametrize("change", ["none", "two sites", "old peer", "one site"])
 def test_marks_end_with_their_node_or_bucket_and_are_unused_beside_an_old_peer(change):
     node = Node("b1")
     for name in (b"removed", b"majority", b"at a", b"at c"):
         node.stand_ins.mark(name, ["b2", "left"])
     node.hear("b2", None if change == "old peer" else {})
-    lags = node.step(layout=layout_of(LAYOUT.nodes[3:5], 8) if change == "one site" else LAYOUT)
-    kept = [b"at a", b"at c"] * (change == "none")
+    nodes = {"one site": LAYOUT.nodes[3:5], "two sites": LAYOUT.nodes[3:]}.get(change, LAYOUT.nodes)
+    lags = node.step(layout=layout_of(nodes, 8))
+    kept = [b"at a", b"at c"] * (change in ("none", "two sites"))
     assert ([*lags], node.stand_ins.marks) == (kept, dict.fromkeys(kept, ("b2",)))
 
 
