@@ -25,6 +25,7 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
         (endings.an_expiry_ends_only_older_stamps, Law.ENDS, "limiters", ""),
         (endings.a_hidden_element_waits_for_its_key, Law.KEPT, "carts", ""),
         (endings.a_series_is_not_backdated, Law.ORDER, "counters", ""),
+        (endings.the_dot_of_an_increment_is_not_backdated, Law.ORDER, "counters", ""),
         (lone_decisions.any_replica_evicts_volatile_keys, Law.KEPT, "drafts", ""),
         (lone_decisions.a_flush_needs_no_quorum, Law.GONE, "flushes", "isolate"),
         (lone_decisions.a_takeover_raises_no_fence, Law.KEPT, "journals", ""),
