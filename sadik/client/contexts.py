@@ -1,12 +1,12 @@
 """A session's contexts by key, and the check that its reads are monotonic.
 
-A context has a stamp for each actor, up to which all events of that actor are known. A read is at least as
-new as an earlier one exactly if its stamp is at least as high for every actor. Programs treat contexts as
-opaque. This module decodes one format, and accepts a context of any other format without a check.
+A context has a timestamp for each actor, up to which all events of that actor are known. A read is at least
+as new as an earlier one exactly if its timestamp is at least as high for every actor. Programs treat contexts
+as opaque. This module decodes one format, and accepts a context of any other format without a check.
 
-A flush removes all events up to its stamp, the *floor*, which contexts carry. A read may lack those events,
-but a read that does not know of the flush is stale. The floor also rises when the cluster purges tombstones
-(``node/data/purges.py``). A read need not know of that.
+A flush removes all events up to its timestamp, the *floor*, which contexts carry. A read may lack those
+events, but a read that does not know of the flush is stale. The floor also rises when the cluster purges
+tombstones (``node/data/purges.py``). A read need not know of that.
 
 Nodes remove an expired record within seconds, long before the floor reaches it. So for a key with a TTL the
 session also compares values. A read may lack entries once all values under them have expired, unless it shows
@@ -39,7 +39,7 @@ class Seen(NamedTuple):
     """The writes of a key that a session has seen.
 
     Attributes:
-        entries, floor: The latest stamp of each actor, never mutated; and the latest flush's stamp, or 0.
+        entries, floor: The latest timestamp of each actor, never mutated; and the context's floor, or 0.
         values: The live values under the entries, each as its time of writing and its expiry time, in Unix
             milliseconds. The expiry time may be infinite, or DEFAULT_TTL.
         has_ttl: Whether the key has had a TTL.
@@ -156,9 +156,9 @@ def _missing(shown: Seen, seen: Seen) -> dict[int, int]:
     # A full context may have left out the oldest.
     oldest = min(entries.values()) if len(entries) >= format_.ENTRIES_MAX else 0
     return {
-        actor: stamp
-        for actor, stamp in seen.entries.items()
-        if stamp > max(entries.get(actor, 0), shown.floor) and (actor in entries or stamp >= oldest)
+        actor: timestamp
+        for actor, timestamp in seen.entries.items()
+        if timestamp > max(entries.get(actor, 0), shown.floor) and (actor in entries or timestamp >= oldest)
     }
 
 
@@ -169,9 +169,9 @@ def _lacks_flush(shown: Seen, seen: Seen) -> bool:
 def _shows_removed_value(shown: Seen, seen: Seen) -> bool:
     """Return True if a read has a value that ``seen`` covers, but does not count as live."""
     unseen = [
-        (stamp_ms(seen.entries.get(actor, 0)), stamp_ms(stamp))
-        for actor, stamp in shown.entries.items()
-        if stamp > seen.entries.get(actor, 0)
+        (stamp_ms(seen.entries.get(actor, 0)), stamp_ms(timestamp))
+        for actor, timestamp in shown.entries.items()
+        if timestamp > seen.entries.get(actor, 0)
     ]
     return any(
         not any(after_ms < written_ms <= last_ms or written_ms == last_ms for after_ms, last_ms in unseen)
@@ -181,8 +181,8 @@ def _shows_removed_value(shown: Seen, seen: Seen) -> bool:
 
 def _merged(before: Seen, new: Seen) -> Seen:
     entries = dict(before.entries)
-    for actor, stamp in new.entries.items():
-        entries[actor] = max(entries.get(actor, 0), stamp)
+    for actor, timestamp in new.entries.items():
+        entries[actor] = max(entries.get(actor, 0), timestamp)
     if len(entries) > format_.ENTRIES_MAX:
         entries = dict(sorted(entries.items(), key=lambda entry: entry[1])[-format_.ENTRIES_MAX :])
     values = (*before.values, *new.values)[-versions.SIBLINGS_MAX :]
@@ -200,10 +200,10 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
     seen = seen_by(context)
     if is_delete or not seen.entries:
         return _with_values(seen, [])
-    stamp, actor = max([(stamp, actor) for actor, stamp in seen.entries.items()])
+    timestamp, actor = max([(timestamp, actor) for actor, timestamp in seen.entries.items()])
     if ttl_ms is not None:
-        return _with_values(seen, [(stamp_ms(stamp), stamp_ms(stamp) + ttl_ms)])
-    return _with_values(seen, [(stamp_ms(stamp), DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
+        return _with_values(seen, [(stamp_ms(timestamp), stamp_ms(timestamp) + ttl_ms)])
+    return _with_values(seen, [(stamp_ms(timestamp), DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
 
 
 def _with_values(seen: Seen, values: list[tuple[int, float]]) -> Seen:

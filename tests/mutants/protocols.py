@@ -89,9 +89,9 @@ PROTOCOLS = {
         "node/rebalancing/test_copying.py",
     ),
     "tombstone-proof": Protocol(
-        "node/purging/*.py members/proof_record.py",
-        "node/purging/test_*.py",
-        "node/test_old_copies.py",
+        "node/purging/*.py members/proof_record.py node/data/purges.py",
+        "node/purging/test_*.py node/coordinator/test_contexts.py",
+        "node/test_old_copies.py slow_links/test_purged_keys.py",
     ),
     "admission": Protocol(
         "commands/admission.py commands/entrance.py commands/request_queue.py node/load.py node/pace.py",
@@ -124,9 +124,9 @@ PROTOCOLS = {
         "commands/test_native.py api/http/test_application.py slow_links/test_interfaces.py",
     ),
     "client": Protocol(
-        "client/cluster.py client/pool.py client/routes.py",
+        "client/cluster.py client/pool.py client/routes.py client/contexts.py client/session.py",
         "client/test_*.py",
-        "slow_links/test_interfaces.py",
+        "slow_links/test_interfaces.py slow_links/test_purged_keys.py",
     ),
     "store": Protocol(
         "node/data/*.py",

@@ -69,7 +69,7 @@ class Purges:
             removed, partial = max(removed, census.purged_before), 0
         if removed and entries:
             # The record was created after any such removal, which therefore explains no later version.
-            removed = min(removed, max([stamp for _, stamp in entries]) & ~_LOGIC_MASK)
+            removed = min(removed, max([timestamp for _, timestamp in entries]) & ~_LOGIC_MASK)
         return (self._cutoff(bucket, max(partial, removed)) + _LOGIC_MASK) & ~_LOGIC_MASK
 
     def _cutoff(self, bucket: Bucket, least: int) -> int:

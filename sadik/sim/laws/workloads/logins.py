@@ -61,7 +61,7 @@ class Logins(Workload):
         self._margin_ms = trial.plan.skew_ms + 2
         # In a strongly consistent bucket, reads with r=1 may show deleted values.
         converts = any(act.kind == "convert" for episode in trial.plan.episodes for act in episode.acts)
-        self._is_plain = not (self.properties.consistent or converts)
+        self._may_lower_r = not (self.properties.consistent or converts)
 
     def threads(self) -> list[Thread]:
         return [self.repeat(lambda _, user=user: self._step(user), 0.1) for user in self._users]  # type: ignore[misc]
@@ -100,7 +100,7 @@ class Logins(Workload):
             memory.live = {} if is_delete else {token: call}
 
     async def _read(self, user: _User, key: str) -> None:
-        r = 1 if self._is_plain and not self.trial.is_over and self.rng.random() < 0.5 else None
+        r = 1 if self._may_lower_r and not self.trial.is_over and self.rng.random() < 0.5 else None
         is_stale = False
 
         async def get() -> Reply:
