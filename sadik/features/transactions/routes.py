@@ -56,7 +56,9 @@ class BucketRoutes:
         self.shift = 16 - view.partition_bits
         self.nodes: dict[int, NodeId | None] = {}
         choice = scope.choice
-        may_wait = bool(scope.earlier or scope.is_leaving or choice.missing or scope.indirect or choice.lags)
+        may_wait = bool(
+            scope.earlier or scope.holds_updates or choice.missing or scope.indirect or choice.lags
+        )
         self.waits: list[bool] = routes.updaters(bucket).waits.tolist() if may_wait else []
         self.single_need = _ONE_NODE if are_updates_anywhere(bucket.properties) else _COORDINATOR
 

@@ -246,7 +246,7 @@ class Routes:
         earlier: The choices since the last one that all nodes have confirmed. This node begins updates of a
             key only if it coordinates the key in all of them.
         avoided: The nodes that get reads and blind writes only if no other replica can.
-        is_leaving: This node begins no updates, because it is about to be demoted.
+        holds_updates: This node begins no updates, for example because it is about to be demoted.
         disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
         epochs: The epoch of each node (``node/takeover/messages.py``).
         tag: A number that is equal at two nodes if they have the same view.
@@ -261,7 +261,7 @@ class Routes:
     choice: Choice
     earlier: tuple[Choice, ...] = ()
     avoided: frozenset[NodeId] = frozenset()
-    is_leaving: bool = False
+    holds_updates: bool = False
     disagreeing: frozenset[NodeId] = frozenset()
     epochs: Mapping[NodeId, int] = field(default_factory=dict)
     tag: int = 0
@@ -394,7 +394,7 @@ class Routes:
         if rules not in self._updaters:
             view, rule = self.view, rules[0]
             chosen = self.choice.coordinators(rule)
-            is_kept = np.full(len(chosen), not (self.is_leaving or rule.lag.is_contested))
+            is_kept = np.full(len(chosen), not (self.holds_updates or rule.lag.is_contested))
             for one, then in zip(self.earlier, rules[1:], strict=True):
                 is_alike = then.is_anywhere <= rule.is_anywhere and then.is_local == rule.is_local
                 is_kept &= (one.coordinators(then) == one.view.me) & is_alike

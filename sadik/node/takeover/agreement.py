@@ -8,6 +8,10 @@
 3. **A coordinator that learns that it is passed over acknowledges no update** that lacks its quorum then,
    unless the key has no conflict (``conflicts.py``). For an update that a passed-over node has begun, any
    change of the terms or of the broken links counts so.
+4. **A demoted node begins no update while a linked node has another layout.** It coordinates a key only if
+   all primaries are demoted. Rule 2 waits for none of them, so each layout could have its own coordinator.
+5. **Nodes that return concurrently treat all their keys as gained.** Each has taken the other for demoted,
+   so both may have begun updates of a key.
 
 A node without a majority waits only for the nodes that it reaches, as a side of a split must.
 """
@@ -64,6 +68,9 @@ class Agreement:
         self.earlier: tuple[Choice, ...] = ()
         self.tag = _tag_of(terms)
         self._me = me
+        # The nodes that were demoted when this node returned, and may not know of that return.
+        self._unaware: set[NodeId] = set()
+        self._has_rival = False
 
     def adopt(self, terms: Terms, choice: Choice) -> Change:
         """Go on with new terms, or with a new choice under the same terms."""
@@ -72,6 +79,7 @@ class Agreement:
             self.earlier += (self.choice,)
         has_other_links = choice.topology != self.choice.topology
         self.terms, self.choice = terms, choice
+        self._find_rivals(before)
         if terms == before:
             # Among passed-over primaries the links decide which one coordinates.
             return Change.DOUBT if has_other_links and terms.is_passed_over(self._me) else Change.NONE
@@ -79,6 +87,31 @@ class Agreement:
         if before.is_passed_over(self._me) or terms.is_passed_over(self._me):
             return Change.DOUBT
         return Change.NONE if only_passes_over else Change.DRAIN
+
+    def _find_rivals(self, before: Terms) -> None:
+        """Apply the fifth rule."""
+        terms, me = self.terms, self._me
+        if before.is_passed_over(me) and not terms.is_passed_over(me):
+            self._unaware = {node for node in before.epochs if node != me and before.is_passed_over(node)}
+        for node in tuple(self._unaware):
+            if terms.epochs.get(node, 0) > before.epochs[node]:
+                self._has_rival = True
+                self._unaware.remove(node)
+            elif node in self.told and self.told[node].terms.epochs.get(me) == terms.epochs[me]:
+                self._unaware.remove(node)
+
+    @property
+    def awaits_layout(self) -> bool:
+        """True while the fourth rule holds this node's updates back."""
+        terms = self.terms
+        return terms.is_passed_over(self._me) and any(
+            view.terms.layout != terms.layout for view in self.told.values()
+        )
+
+    @property
+    def holds_updates(self) -> bool:
+        """True while even the keys that this node has kept must wait."""
+        return self._has_rival or self.awaits_layout
 
     def agrees(self, node: NodeId) -> bool:
         """Whether a node has told of the present terms, and has ended its earlier updates."""
@@ -101,7 +134,7 @@ class Agreement:
 
     def confirm(self) -> None:
         """Let the gained keys go on. No node may be ``lagging``."""
-        self.earlier = ()
+        self.earlier, self._has_rival = (), False
 
 
 def _only_passes_over(before: Terms, after: Terms) -> bool:

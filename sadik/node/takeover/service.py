@@ -372,7 +372,7 @@ class Takeover:
         self._publish(now)
         is_ahead = bool(self._batches.routes.disagreeing - routes.disagreeing)
         for scope, change in zip(self._scopes, changes, strict=True):
-            if change is Change.DOUBT or is_ahead:
+            if change is Change.DOUBT or is_ahead or scope.agreement.awaits_layout:
                 self._doubt(scope, is_told)
         self._is_settled = self._earlier.is_empty and all(scope.is_settled for scope in self._scopes)
         if not self._earlier.is_empty:
@@ -543,7 +543,7 @@ class Takeover:
             agreement.choice,
             agreement.earlier,
             (agreement.choice.passed_over - {self._me}) | degraded,
-            scope.is_leaving,
+            scope.is_leaving or agreement.holds_updates,
             agreement.disagreeing(),
             agreement.terms.epochs,
             tag,

@@ -107,7 +107,7 @@ def test_updates_wait_only_where_their_coordinator_is_missing_or_changing():
     assert list(changing.waits) == list(is_affected & (changing.chosen == 0))
     assert list(missing.chosen) == list(changing.chosen)
     anywhere = choice_of(bucket_with(updates="anywhere"))
-    for routes in (Routes(before, is_leaving=True), Routes(before, (anywhere,))):
+    for routes in (Routes(before, holds_updates=True), Routes(before, (anywhere,))):
         assert list(routes.updaters(bucket).waits) == list(usual == 0)
 
 

@@ -18,7 +18,7 @@ from sadik.node.takeover.agreement import Agreement, Change, merged, passing_ove
 from sadik.node.takeover.messages import Terms, ToldView
 
 NAMES = ("a", "b", "c")
-RULES = ("wait", "drain", "doubt")
+RULES = ("wait", "drain", "doubt", "hold")
 
 
 def view_of(name, layout, members):
@@ -73,22 +73,18 @@ class Node:
 
     def hear(self, sender, told):
         self.agreement.told[sender.name] = told
-        if (
-            not told.terms.has_facts_of(self.agreement.terms)
-            and self.name in self.agreement.choice.passed_over
-        ):
+        if self.agreement.awaits_layout and "hold" in self.world.rules:
             self.doubt()
         self.step(merged(self.agreement.terms.epochs, told.terms.epochs))
 
     def may_begin(self):
         agreement = self.agreement
+        if agreement.holds_updates and "hold" in self.world.rules:
+            return False
         return all(coordinator(one) == self.name for one in (agreement.choice, *agreement.earlier))
 
     def begin(self):
-        # The rules leave out keys whose primaries are all passed over while they have different layouts.
-        if self.may_begin() and not (
-            self.name in self.agreement.choice.passed_over and self.agreement.disagreeing()
-        ):
+        if self.may_begin():
             self.world.send_all(self, Node.answer, Update(self.agreement.choice, self.agreement.earlier))
 
     def answer(self, sender, update):
@@ -96,8 +92,6 @@ class Node:
 
     def commit(self, sender, update, known):
         if update.saw is None and update.choice is self.agreement.choice and self.may_begin():
-            if self.name in update.choice.passed_over and self.agreement.disagreeing():
-                return
             update.saw = self.known | known
             self.known = update.saw | {update}
             self.under_way.add(update)
@@ -162,6 +156,15 @@ class World:
                 (pair,) = rng.choices(busy, [speeds[one] for one in busy])
                 method, *arguments = self.links[pair].popleft()
                 method(self.nodes[pair[1]], self.nodes[pair[0]], *arguments)
+        return self.has_one_order()
+
+    def deliver(self, *links):
+        for sender, receiver in links:
+            while link := self.links[sender, receiver]:
+                method, *arguments = link.popleft()
+                method(self.nodes[receiver], self.nodes[sender], *arguments)
+
+    def has_one_order(self):
         return all(one in other.saw or other in one.saw for one, other in combinations(self.acknowledged, 2))
 
 
@@ -176,6 +179,31 @@ def test_no_two_acknowledged_updates_miss_each_other(members):
 
 
 @SCOPES
-@pytest.mark.parametrize("missing", RULES)
+@pytest.mark.parametrize("missing", RULES[:3])
 def test_each_rule_is_needed(missing, members):
     assert not all(World(seed, set(RULES) - {missing}, members).is_right() for seed in range(1000))
+
+
+def return_concurrently(a, b):
+    a.step({"a": 2, "b": 1, "c": 1})
+    b.step({"a": 1, "b": 2, "c": 1})
+
+
+def adopt_a_layout_alone(a, b):
+    b.step(layout=1)
+
+
+@pytest.mark.parametrize("holds", [True, False])
+@pytest.mark.parametrize("diverge", [return_concurrently, adopt_a_layout_alone])
+def test_a_key_has_one_coordinator_after_all_its_primaries_were_demoted(diverge, holds):
+    world = World(0, RULES if holds else RULES[:3], NAMES)
+    world.rng.random = lambda: 1
+    a, b, _ = world.nodes.values()
+    a.step(dict.fromkeys(NAMES, 1))
+    world.deliver(*[*world.links] * 3)
+    diverge(a, b)
+    b.begin()
+    world.deliver("bc", "cb", "ac", "ca")
+    a.begin()
+    world.deliver("ac", "ca", "bc", "cb", *[*world.links] * 3)
+    assert world.has_one_order() == holds

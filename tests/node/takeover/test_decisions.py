@@ -267,10 +267,14 @@ async def test_a_node_ends_its_updates_before_it_steps_aside(cause):
     else:
         health.reason, health.trouble = cause, "full" if cause == "trouble" else None
         health.on_change()
-    assert (node.routes.is_leaving, node.demoted, node.told.is_degraded) == (True, "", cause == "trouble")
+    assert (node.routes.holds_updates, node.demoted, node.told.is_degraded) == (True, "", cause == "trouble")
     update.tally.waiting = 0
     await pass_ms(4)
-    assert (node.routes.is_leaving, node.demoted, node.told.is_degraded) == (False, "a", cause != "overload")
+    assert (node.routes.holds_updates, node.demoted, node.told.is_degraded) == (
+        False,
+        "a",
+        cause != "overload",
+    )
     assert node.takeover.reasons() == {"a": health.reason or OVERLOADED}
     assert health.troubled == {*"a" * (cause != "overload")}
     health.reason = "another text"
@@ -288,6 +292,43 @@ async def test_an_idle_node_steps_aside_at_once_unless_it_is_alone(nodes, demote
     assert node.demoted == demoted
     node.takeover.on_view(view_of("a"))
     assert not node.demoted
+
+
+@pytest.mark.parametrize("is_ahead", [True, False])
+@in_virtual_time
+async def test_a_demoted_node_holds_its_updates_while_a_peer_has_another_layout(is_ahead):
+    node = await healthy()
+    node.health.reason = "full"
+    node.health.on_change()
+    node.hear("b", {"b": 1, "c": 1})
+    node.agree()
+    assert (node.demoted, node.routes.holds_updates) == ("abc", False)
+    if is_ahead:
+        node.see(mark=2)
+    node.hear("b", layout=2)
+    await node.tick(5000)
+    assert node.routes.holds_updates
+    node.see(mark=2)
+    assert not node.agree().routes.holds_updates
+
+
+@pytest.mark.parametrize("knows_of_return", [True, False])
+@in_virtual_time
+async def test_a_node_holds_its_updates_until_a_peer_that_has_returned_concurrently_agrees(knows_of_return):
+    node = await healthy()
+    node.hear("b", {"a": 1, "b": 1, "c": 1})
+    node.agree()
+    assert node.demoted == "bc"
+    if knows_of_return:
+        node.hear("b")
+    else:
+        node.health.reason = "full"
+        node.health.on_change()
+        node.agree().health.reason = ""
+        node.health.on_change()
+    node.hear("b", {"b": 2}, is_drained=False)
+    assert (node.demoted, node.routes.holds_updates) == ("c", not knows_of_return)
+    assert not node.agree().routes.holds_updates
 
 
 @in_virtual_time
