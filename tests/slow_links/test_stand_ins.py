@@ -84,6 +84,21 @@ def test_a_graceful_stop_of_the_home_fails_no_request_at_its_stand_in():
     across(story, 3, 3)
 
 
+def test_a_home_that_resumes_waits_for_a_stand_in_that_is_linked_but_not_up_yet():
+    async def story(sites):
+        await sites.set_bucket(n=copies(2), home="z0", **LOCAL)
+        strike(sites, sites.at("z0"), "pause")
+        await asyncio.sleep(5)
+        worker = await Worker(sites, "n2").write()
+        # A peer counts as up only after gossip, which takes longer if there is news.
+        assert (await sites.request("n2", "PATCH", "/v1/buckets/other", b'{"lww": true}')).status == 200
+        with backlog():
+            strike(sites, sites.at("z0"), "pause", is_over=True)
+            await asyncio.gather(*map(worker.check, sites.at("z0")))
+
+    across(story, 4)
+
+
 def test_a_stand_in_compares_itself_again_with_a_site_that_was_out_of_reach():
     async def story(sites):
         await sites.set_bucket(n=copies(1, 3), home="z0", **LOCAL)

@@ -264,6 +264,9 @@ class SiteScope(Scope):
         missing = choice.missing
         if self._is_linking(now):
             missing |= {one for one in now.down if one not in members or not terms.is_passed_over(one)}
+        if self.lags:
+            # A stand-in reports its marks before gossip lets it count as up. Its keys must wait for it.
+            missing |= {node for node in now.down if node in told and node not in members} - now.degraded
         return choice._replace(
             missing=missing, nearest=self.order[1], unfit=now.degraded | unfit, lags=self.lags
         )
