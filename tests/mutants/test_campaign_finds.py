@@ -10,7 +10,7 @@ import pytest
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Law
-from tests.mutants import endings, lone_decisions, python_client
+from tests.mutants import endings, lone_decisions, members, python_client
 
 SEEDS = range(1, 301)
 REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
@@ -32,6 +32,14 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
         (lone_decisions.a_node_behind_a_broken_link_counts_as_down, Law.ORDER, "counters", "break_links"),
         (lone_decisions.a_paused_node_runs_old_input, Law.GONE, "orders", "pause"),
         (lone_decisions.a_stand_in_reads_only_its_own_site, Law.KEPT, "tickets", "lose_home"),
+        (members.a_founder_ignores_its_former_peers.planted, Law.NO_TRAP, "archive", "wipe_founder"),
+        (members.a_forced_revert_needs_a_majority.planted, Law.NO_TRAP, "archive", "lose_newcomer"),
+        (
+            members.a_grown_cluster_forgets_the_purges_of_its_first_node.planted,
+            Law.GONE,
+            "archive",
+            "back_up",
+        ),
         (python_client.an_expired_key_is_a_stale_read, Law.ENDS, "logins", ""),
         (python_client.a_key_with_a_ttl_is_never_stale, Law.KEPT, "logins", ""),
         (python_client.a_context_has_no_cutoff, Law.ENDS, "logins", ""),

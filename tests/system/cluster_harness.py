@@ -184,6 +184,9 @@ class ClusterNode:
         """Start the process, again too; returns once its ready line is there unless ``wait`` is False."""
         assert not self.running, f"{self.name} runs already"
         command = [*self.wrapper, sys.executable, "-m", self.module, *self.arguments()]
+        if self.process is None and self.tree is None:
+            # A first start has no former cluster to wait for. Earlier releases lack the option.
+            command += ["--rejoin-wait-ms", "0"]
         self.process, self.life_start = launcher.start(command, self.log, cwd=self.tree)
         if wait:
             self.wait_ready_line()

@@ -36,6 +36,9 @@ _ADMINISTRATION_SHARE: Final = 0.2
 _OVERLOAD_SHARE: Final = 0.12
 _BACKPRESSURE_SHARE: Final = 0.1
 _FOCUSED_SHARE: Final = 0.08
+_GROWTH_SHARE: Final = 0.1
+_LAST_ACTS: Final = ("wipe_founder", "lose_newcomer")
+_LAST_ACT_SHARE: Final = 0.1
 _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
@@ -106,6 +109,8 @@ def draw_trial(seed: int) -> TrialPlan:
         plan = _with_absence(random.Random(f"absent nodes {seed}"), plan, keeps_size=shape is not None)
     elif shape is None and (focus := random.Random(f"focus {seed}")).random() < _FOCUSED_SHARE:
         return _focused(focus, plan)
+    elif shape is None and (growth := random.Random(f"growth {seed}")).random() < _GROWTH_SHARE:
+        return _growing(growth, plan)
     rounds = range(rng.choice((1, 1, 2, 2, 2, 3)))
     if plan.nodes > REPLICAS + 1 or plan.processes or plan.absent:
         # The cost of a trial grows with the square of its processes.
@@ -122,7 +127,8 @@ def draw_trial(seed: int) -> TrialPlan:
     plan = _with_administration(random.Random(f"administration {seed}"), plan)
     plan = _with_python_clients(random.Random(f"python {seed}"), plan)
     plan = plan if shape is None else across_sites(of_sites, plan)
-    return _with_overload(random.Random(f"crowd {seed}"), plan)
+    plan = _with_overload(random.Random(f"crowd {seed}"), plan)
+    return _with_last_act(random.Random(f"last act {seed}"), plan)
 
 
 def _focused(rng: random.Random, plan: TrialPlan) -> TrialPlan:
@@ -136,6 +142,28 @@ def _focused(rng: random.Random, plan: TrialPlan) -> TrialPlan:
     else:
         episodes = (Episode((Act("kill", 0, rng.getrandbits(30), fault),)),)
     return TrialPlan(plan.seed, nodes, (bucket,), episodes, link_ms=plan.link_ms, skew_ms=plan.skew_ms)
+
+
+def _growing(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """A single node grows into a cluster between a backup and its restore, and may restart meanwhile."""
+    restart = [rng.choice(("stop", "kill"))]
+    steps = [
+        ["back_up", *restart * (rng.random() < 0.7)],
+        rng.choice((["join", "join"], ["join", "join"], ["join"], ["lose_newcomer"])),
+        restart * (rng.random() < 0.3),
+        ["restore"],
+        ["wipe_founder"] * (rng.random() < 0.3),
+    ]
+    episodes = tuple(replace(episode, settles=True) for kinds in steps for episode in episodes_of(rng, kinds))
+    buckets = plan.buckets + draw_buckets(rng, ["archive"], "old")
+    return replace(plan, nodes=1, sites=0, processes=(), buckets=buckets, episodes=episodes)
+
+
+def _with_last_act(rng: random.Random, plan: TrialPlan) -> TrialPlan:
+    """End some trials with an act that must not overlap with other faults."""
+    if plan.absent or rng.random() >= _LAST_ACT_SHARE:
+        return plan
+    return replace(plan, episodes=(*plan.episodes, *episodes_of(rng, [rng.choice(_LAST_ACTS)])))
 
 
 def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:

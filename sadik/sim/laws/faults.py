@@ -49,6 +49,8 @@ class Faults:
         """The node that may have lost data since the last repair."""
         self._harms: list[str] = []
         """The acts since the last recovery that may take a replica away."""
+        self._size = trial.plan.nodes
+        """The layout has at least this many nodes, or ``REPLICAS`` if that is less."""
         self._snapshot: tuple[str, object] | None = None
 
     async def supervise(self) -> None:
@@ -95,13 +97,13 @@ class Faults:
 
     def _may_lose(self, name: str) -> bool:
         """Whether a node may lose data now. If so, no other may until the cluster is repaired."""
-        if not name or self._loser not in ("", name) or self._trial.plan.nodes < REPLICAS:
+        if not name or self._loser not in ("", name) or self._size < REPLICAS:
             return False
         if has_lone_copies(self._trial):
             return False
         self._loser = name
         # After a wipe alone, reads ask a further replica.
-        if self._outages.has_fallbacks or self._harms != ["wipe"]:
+        if self._outages.has_fallbacks or self._harms not in (["wipe"], ["wipe_founder"]):
             self._outages.note_loss()
         return True
 
@@ -236,6 +238,18 @@ class Faults:
             self._machines.kill(name)
             self._wipe(name)
             await self._a_while(rng)
+        return True
+
+    async def wipe_founder(self, rng: random.Random) -> bool:
+        """Start the first node on an empty disk and without seeds, as if its cluster had grown from it."""
+        self._size = len(await self.operator.layout_nodes() or ())
+        if not self._may_lose(name := next(iter(self._trial.ports))):
+            return False
+        async with self._holding(name):
+            self._machines.kill(name)
+            self._wipe(name)
+            await self._a_while(rng)
+            self._machines.start(name, has_seeds=False)
         return True
 
     async def old_copy(self, rng: random.Random) -> bool:

@@ -37,7 +37,7 @@ class Machines(Protocol):
     def failure(self, name: str) -> str:
         """The last words of a node that has ended by itself."""
 
-    def start(self, name: str, option: str = "") -> None:
+    def start(self, name: str, option: str = "", *, has_seeds: bool = True) -> None:
         """Start a node, and do not wait for it. ``option`` is a flag of ``StorageConfig`` for this start."""
 
     def terminate(self, name: str) -> None:

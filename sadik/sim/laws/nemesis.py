@@ -51,6 +51,9 @@ ACTS: Final = {
     "move_home": 0,
     "cpu_quota": 0,
     "overload": 0,
+    "back_up": 0,
+    "wipe_founder": 0,
+    "lose_newcomer": 0,
 }
 """The weight of each kind of act. ``Nemesis`` has a method for each. Those without weight are drawn apart."""
 AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}
@@ -62,6 +65,7 @@ _MUTING: Final = frozenset(
         "power_cut",
         "disk_fault",
         "wipe",
+        "wipe_founder",
         "old_copy",
         "copy_back",
         "full_memory",
@@ -72,9 +76,13 @@ _MUTING: Final = frozenset(
 )
 """The acts that open ``Trial.muted``. So do a split, and two faults at once."""
 _HARMLESS: Final = frozenset(
-    ["repair", "convert", "restore", "clock", "throttle", "checkpoint", "remove_bucket"]
+    ["repair", "convert", "back_up", "restore", "clock", "throttle", "checkpoint", "remove_bucket"]
 )
 """The acts that take no replica away, so that a wipe beside them still counts as the only fault."""
+_ALONE: Final = frozenset(["copy_back", "wipe_founder", "lose_newcomer"])
+"""The acts that are safe only without other faults, so the cluster recovers first."""
+_PURGE_S: Final = 5.0
+"""A single node purges deleted and expired keys within this time."""
 _STEP_BEATS: Final = 8
 """An aimed fault whose step does not occur within this time strikes a random node."""
 _PROOF_BEATS: Final = 25
@@ -201,9 +209,9 @@ class Nemesis(Faults):
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
         """Make the copies that the episode brings back, so that clients can change their keys meanwhile."""
         kinds = {act.kind for act in episode.acts}
-        if "copy_back" in kinds and self._trial.troubled.is_open:
+        if kinds & _ALONE and self._trial.troubled.is_open:
             await self.recover()
-        if "restore" in kinds and self._backup is None:
+        if kinds & {"back_up", "restore"} and self._backup is None:
             made_ms = self._trial.now_ms()
             if (backup := await self._machines.back_up(list(self._trial.ports))) is not None:
                 self._backup = backup, made_ms
@@ -291,6 +299,29 @@ class Nemesis(Faults):
         self._joining.add(name := self._spares[0])
         is_committed = await self._change_layout({"action": "join", "node": await self._start_spare()}, rng)
         self._joining.remove(name)
+        return is_committed
+
+    async def lose_newcomer(self, rng: random.Random) -> bool:
+        """Kill a node while it joins, and end the rebalancing by force. The node returns afterwards."""
+        if not self._spares:
+            return False
+        name = await self._start_spare()
+        is_committed = await self.operator.change_layout({"action": "join", "node": name})
+        await self._trial.wait(rng.choice((0, 0, 0.5)) * rng.random())
+        async with self._holding(name):
+            self._machines.kill(name)
+            await self._trial.wait(1.5)
+
+            async def is_blocked() -> str:
+                reverted = await self.operator.ask(
+                    "DELETE", "/v1/layout/stage?force=1", node=self._victim(rng)
+                )
+                return "" if reverted.ok else f"a forced revert fails: {reverted.body[:300]!r}"
+
+            if obstacle := await self.operator.wait_for(is_blocked):
+                self._trial.report(Law.NO_TRAP, obstacle)
+            elif await self.operator.layout_nodes() is None:
+                self._trial.report(Law.NO_TRAP, "a forced revert does not end the rebalancing")
         return is_committed
 
     async def leave(self, rng: random.Random) -> bool:
@@ -423,6 +454,12 @@ class Nemesis(Faults):
         buckets = [one.name for one in self._trial.plan.buckets if "home" in one.properties]
         homes = {name: {"home": f"z{rng.randrange(self._trial.plan.sites)}"} for name in buckets}
         return any(await asyncio.gather(*map(self.operator.set_properties, homes, homes.values())))
+
+    async def back_up(self, rng: random.Random) -> bool:
+        """Let clients change the keys of the backup made before this episode. A later episode restores it."""
+        await self._past_timeouts(rng)
+        await asyncio.sleep(_PURGE_S)
+        return self._backup is not None
 
     async def restore(self, rng: random.Random) -> bool:
         """Merge the trial's backup into the cluster."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from sadik.api import logins
 from sadik.api.overview import report
+from sadik.config import NodeConfig
 from sadik.errors import StorageError
 from sadik.ids import node_of
 from sadik.node.identity import FROM_BACKUP
@@ -50,6 +51,7 @@ _SHORT_PROOF_PAUSE_S: Final = 1.0
 _PURGING_EXCHANGE_MS: Final = 1200
 _MEMORY_BYTES: Final = 1 << 30
 _LEAST_LATENCY_S: Final = 0.0002
+_REJOIN_WAIT_MS: Final = NodeConfig().rejoin_wait_ms
 _DEAF_S: Final = (0, *[0.1] * 3, 0.3)
 _CHEAP_SCRYPT: Final = 2
 """The cost of a password's hash. The shipped cost would take longer than the rest of a trial."""
@@ -136,7 +138,7 @@ class SimulatedMachines:
     def failure(self, name: str) -> str:
         return next((node.failure for node in self._processes[name] if node.failure), "")
 
-    def start(self, name: str, option: str = "") -> None:
+    def start(self, name: str, option: str = "", *, has_seeds: bool = True) -> None:
         network, founders = self._cluster.network, self.names[: self._plan.nodes]
         others = [
             node
@@ -148,7 +150,8 @@ class SimulatedMachines:
             if node.alive:
                 continue
             if node.name == name:
-                node.config = replace(node.config, seed_nodes=tuple(other.config.peer for other in others))
+                seeds = tuple(other.config.peer for other in others if has_seeds)
+                node.config = replace(node.config, seed_nodes=seeds, rejoin_wait_ms=_REJOIN_WAIT_MS)
             node.accepts = option or node.accepts
             # A simulated start takes no time. A real node begins its own work before it hears the others.
             deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0

@@ -76,10 +76,10 @@ class RealMachines:
     def failure(self, name: str) -> str:
         return self._node(name).log_tail(3)
 
-    def start(self, name: str, option: str = "") -> None:
+    def start(self, name: str, option: str = "", *, has_seeds: bool = True) -> None:
         node = self._node(name)
         self._cluster.seed_from(
-            node, *(one for one in self._cluster.nodes if one.process and one is not node)
+            node, *(one for one in self._cluster.nodes if has_seeds and one.process and one is not node)
         )
         node.options = [*self._cluster.options, *[f"--{option}".replace("_", "-")] * bool(option)]
         node.start(wait=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sadik.sim.laws.workloads.administration import Administration
+from sadik.sim.laws.workloads.archive import Archive
 from sadik.sim.laws.workloads.bank import Bank, BankRun
 from sadik.sim.laws.workloads.caches import Cache, ClientCaches
 from sadik.sim.laws.workloads.carts import Carts, Schedule
@@ -28,7 +29,7 @@ from sadik.sim.laws.workloads.workload import Workload
 
 _ALL: Final[tuple[type[Workload], ...]] = (
     *(Sessions, Carts, Schedule, Counters, Limiters, Locks, Settings, Bank, Rankings, Documents),
-    *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants),
+    *(ReliableQueue, NumberedQueue, ConsumerGroup, Cache, ClientCaches, Events, Tenants, Archive),
     *(Commands, Drafts, Flushes, Journals, Orders, Tickets, Bursts, BankRun, Administration),
     *(Logins, PythonCalls, PythonCounters),
 )
