@@ -50,7 +50,7 @@ def a_change_spreads_only_by_gossip() -> Iterator[None]:
 @mutant("metadata", claims=("test_a_restored_property_loses_to_any_change",))
 def a_restore_takes_a_default_for_never_set() -> Iterator[None]:
     """A restore switches eviction on again, although an operator has switched it off since the backup."""
-    with replaced(property_changes, "is_set", lambda stamps, name: False):
+    with replaced(property_changes, "stamp_of", lambda stamps, name: 0):
         yield
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from sadik.features.processes import whole_nodes
 from sadik.kernels import digest
 from sadik.members.placements import tokens
-from sadik.node.buckets.facts import DEFAULTS
+from sadik.node.buckets.properties import DEFAULTS
 from sadik.node.node import Node
 from sadik.node.quorums.sizes import quorum_sizes_of
 

@@ -18,8 +18,7 @@ from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
 from sadik.members.metadata import NEVER_SET, FieldStamps
-from sadik.node.buckets.properties import DEFAULTS as DEFAULTS
-from sadik.node.buckets.properties import BucketProperties, check_properties
+from sadik.node.buckets.properties import DEFAULTS, BucketProperties, check_properties
 
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""

@@ -28,9 +28,10 @@ def fields_of(names: Iterable[str]) -> set[str]:
     return {_PLACEMENT if name in PLACEMENT_PROPERTIES else name for name in names}
 
 
-def is_set(stamps: FieldStamps, name: str) -> bool:
-    """Return True if anybody has ever set a property, even to its default."""
-    return any(map(stamps.of, fields_of([name])))
+def stamp_of(stamps: FieldStamps, name: str) -> int:
+    """Return the timestamp of a property. It is 0 if nobody has ever set it, not even to its default."""
+    (field,) = fields_of([name])
+    return stamps.of(field)
 
 
 def differing_properties(first: BucketProperties, second: BucketProperties) -> list[str]:

@@ -26,6 +26,7 @@ from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import versions
 from sadik.members.proof_record import ProofRecord
 from sadik.node.buckets.facts import Bucket
+from sadik.node.buckets.merging import stamp_of
 from sadik.node.data.store import Store
 
 _LOGIC_MASK: Final = (1 << STAMP_LOGIC_BITS) - 1
@@ -74,5 +75,5 @@ class Purges:
 
     def _cutoff(self, bucket: Bucket, least: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
-        converted = bucket.stamps.of("consistent") if bucket.life else 0
+        converted = stamp_of(bucket.stamps, "consistent") if bucket.life else 0
         return max(least, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

@@ -12,7 +12,7 @@ from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
-from sadik.node.buckets.merging import ALL_PROPERTIES, differing_properties, is_set, replaced_properties
+from sadik.node.buckets.merging import ALL_PROPERTIES, differing_properties, replaced_properties, stamp_of
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
@@ -68,7 +68,7 @@ class PropertyChanges:
         async with self._members.changing(self._buckets, bucket):
             known = self._buckets.get(bucket)
             if only_unset:
-                changes = {name: value for name, value in changes.items() if not is_set(known.stamps, name)}
+                changes = {name: value for name, value in changes.items() if not stamp_of(known.stamps, name)}
                 if not changes:
                     return
             properties = self._buckets.completed(bucket, with_changes(known.properties, changes))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sadik.errors import InvalidRequest
 from sadik.members.metadata import FieldStamps
 from sadik.node.buckets.facts import GossipedBucket
-from sadik.node.buckets.merging import is_set
+from sadik.node.buckets.merging import stamp_of
 from sadik.node.buckets.properties import check_properties
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
@@ -176,9 +176,9 @@ def test_the_automatic_single_coordinator_gives_way_without_a_report(other):
 def test_a_property_counts_as_set_even_with_its_default():
     (node,) = nodes(1)
     node.set_properties(NAME, BucketProperties(), 10)
-    assert [is_set(node.get(NAME).stamps, name) for name in ("ttl_ms", "slots")] == [True, False]
+    assert [stamp_of(node.get(NAME).stamps, name) for name in ("ttl_ms", "slots")] == [10, 0]
     change(node, 20, tags=True)
-    assert is_set(node.get(NAME).stamps, "slots")
+    assert stamp_of(node.get(NAME).stamps, "slots") == 20
 
 
 def test_an_earlier_version_takes_the_result_of_a_merge():

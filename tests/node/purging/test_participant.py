@@ -8,7 +8,6 @@ from sadik.comms.messages import encode
 from sadik.errors import InvalidRequest, Unavailable
 from sadik.ids import stamp_at
 from sadik.kernels import versions
-from sadik.members.metadata import FieldStamps
 from sadik.members.proof_record import NO_PROOF, Proof
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.purging.messages import ProofRequest, ProofStep
@@ -100,13 +99,16 @@ def with_old_record():
 @pytest.mark.parametrize("purge", ["proof", "horizon", "eviction", "conversion"])
 def test_a_record_is_outdated_if_its_tombstone_may_have_been_purged(purge, later):
     member, stamp, is_outdated = with_old_record()
-    bucket = member.store.buckets.get(BUCKET)
-    bucket.stamps = FieldStamps(stamp := stamp + later)
+    buckets, stamp = member.store.buckets, stamp + later
+    buckets.set_properties(BUCKET, BucketProperties(ttl_ms=1), stamp + 1)
     assert not is_outdated()
     member.proofs.forgotten = Proof(1, stamp) if purge == "proof" else NO_PROOF
     member.store.horizon = stamp if purge == "horizon" else 0
     member.participant.purges.retentions.append(lambda: {BUCKET if purge == "eviction" else b"other": stamp})
-    bucket.life = int(purge == "conversion")
+    for consistent in (True, False) if purge == "conversion" else ():
+        buckets.set_properties(
+            BUCKET, BucketProperties(consistent=consistent), stamp - consistent, ["consistent"]
+        )
     assert is_outdated() == bool(later)
 
 
