@@ -13,6 +13,7 @@ from sadik.ids import NodeId
 from sadik.kernels import batch as columns
 from sadik.kernels import packets, replica, segment, versions
 from sadik.node import node as assembly
+from sadik.node.coordinator import context_operations
 from sadik.node.coordinator.fallback import FallbackCoordinator
 from sadik.node.data import batch_store, records
 from sadik.node.data.items import HINT
@@ -183,7 +184,7 @@ def expiry_is_not_looked_at() -> Iterator[None]:
     def immortal(stored: bytes, floor: int, now_ms: int) -> Any:
         return siblings(stored, floor, 0)
 
-    with replaced(records, "versions", Shim(versions, siblings=immortal)):
+    with replaced(context_operations, "versions", Shim(versions, siblings=immortal)):
         yield
 
 

@@ -138,6 +138,13 @@ PROTOCOLS = {
         "node/buckets/test_resolving.py node/test_*_behind.py node/test_cluster_limits.py "
         "commands/test_concurrent_writes.py features/collections/test_endings.py types/test_model.py",
     ),
+    "metadata": Protocol(
+        "members/metadata.py members/membership.py::changing node/buckets/merging.py "
+        "node/keyspace/property_changes.py::change,set_properties features/access/users.py "
+        "features/cluster_settings.py",
+        "node/buckets/test_merging.py node/buckets/test_bucket_lives.py features/access/test_users.py",
+        "features/operations/test_metadata_changes.py",
+    ),
     "buckets": Protocol(
         "node/buckets/*.py",
         "node/rebalancing/test_spaces.py node/buckets/test_*.py features/conversions/test_participant.py",

@@ -10,7 +10,7 @@ import pytest
 from sadik.sim.laws.drawing import decode_trial, draw_trial
 from sadik.sim.laws.simulated import simulate
 from sadik.sim.laws.verdict import Law
-from tests.mutants import endings, lone_decisions, members, python_client
+from tests.mutants import endings, lone_decisions, members, metadata, python_client
 
 SEEDS = range(1, 301)
 REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
@@ -40,6 +40,10 @@ REGRESSIONS = Path(__file__).parents[1] / "sim" / "laws" / "regressions"
             "archive",
             "back_up",
         ),
+        (metadata.the_newest_whole_bucket_record_wins.planted, Law.KEPT, "administration", ""),
+        (metadata.the_newest_whole_user_record_wins.planted, Law.RIGHTS, "administration", ""),
+        (metadata.a_change_spreads_only_by_gossip.planted, Law.KEPT, "administration", ""),
+        (metadata.a_restore_takes_a_default_for_never_set.planted, Law.KEPT, "administration", ""),
         (python_client.an_expired_key_is_a_stale_read, Law.ENDS, "logins", ""),
         (python_client.a_key_with_a_ttl_is_never_stale, Law.KEPT, "logins", ""),
         (python_client.a_context_has_no_cutoff, Law.ENDS, "logins", ""),
