@@ -39,6 +39,7 @@ def test_a_stand_in_reads_all_sites_until_it_has_compared_itself(nodes, count, f
             await worker.check(*others * 2)
         await asyncio.sleep(25)
         assert await round_trips(sites, others[0]) == 0
+        assert not any(sites.cluster.nodes[name].node.takeover.must_compare() for name in others)
         await worker.check(*others * 2)
 
     across(story, nodes, 3)
