@@ -30,7 +30,7 @@ from sadik.members.move_reports import changes_of, waits_for
 log = logging.getLogger("sadik.members")
 
 _RETRY_S: Final = 0.2
-_POLL_S: Final = 0.05
+_UNBLOCK_MS: Final = 50
 _REMEDY: Final = "start them, or remove all lost nodes in one call, if necessary with force=True"
 
 
@@ -147,7 +147,7 @@ class NodeChanges:
                 raise Unavailable(f"{text}{reason and f': {reason}'}")
             if unblock is not None:
                 await unblock()
-            await asyncio.sleep(_POLL_S)
+            await until(lambda: self._state.layout.is_settled, _UNBLOCK_MS)
 
     async def _change(self, action: Action, names: set[NodeId], timeout_ms: int, *, force: bool) -> None:
         unblock = partial(self._unblock, names, force=force) if action == "leave" else None
