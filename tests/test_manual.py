@@ -40,7 +40,7 @@ FOREIGN_OPTIONS = {
     *("--rdb", "--eval", "--threads", "--dbnum", "--csv", "--timeout", "--cluster"),
     *("--system", "--now", "--no-block", "--from-literal"),  # useradd, systemctl, kubectl
     *("--laws", "--exact", "--mutant", "--scenario", "--line", "--number", "--test"),  # tools in tests/
-    *("--protocol", "--count", "--draw", "--list"),
+    *("--protocol", "--count", "--draw", "--list", "--exclude"),
     *("--sadik-seed", "--sadik-seeds"),  # pytest
     *("--force-reinstall", "--no-index", "--find-links"),  # pip
 }
