@@ -272,5 +272,6 @@ class ConsumerGroup(Queue):
                 self.report(Law.KEPT, f"the group never gets the entry of {push}")
             elif job in pending and job in self._acknowledged:
                 is_unordered = self.trial.troubled.meets(push.start_ms, self._acknowledged[job].end_ms)
-                law = Law.ORDER if is_unordered else Law.GONE
+                # A second delivery that has missed the XACK makes the entry pending for its own consumer.
+                law = Law.ORDER if is_unordered else self.unless_sloppy(Law.GONE, *self.takes[job][1:])
                 self.report(law, f"{job} is pending again after {self._acknowledged[job]}")
