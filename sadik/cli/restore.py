@@ -28,13 +28,14 @@ from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
 from sadik.node.buckets.facts import Bucket, spare_of
+from sadik.node.buckets.properties import PLACEMENT_PROPERTIES
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.plurals import counted
 from sadik.storage.engine import Engine
 
 _PACKETS_PER_NODE: Final = 2
 """The packets in flight to each node. With two, a node merges one while it receives the next."""
-_PLACEMENT_PROPERTIES: Final = ("consistent", "together", "slots", "tags")
+_PLACEMENT_FLAGS: Final = tuple(name for name in PLACEMENT_PROPERTIES if name != "partition")
 _PATIENCE_S: Final = 60.0
 """A packet that no node accepts is retried for this time. A node restarts in less."""
 _PAUSE_S: Final = 0.5
@@ -288,7 +289,7 @@ def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
     if wanted == BucketProperties():
         return
     known = decode_properties(session.remote.ask("GET", f"/v1/buckets/{escape(name)}").body)
-    placed = {one: True for one in _PLACEMENT_PROPERTIES if getattr(wanted, one) and not getattr(known, one)}
+    placed = {one: True for one in _PLACEMENT_FLAGS if getattr(wanted, one) and not getattr(known, one)}
     if wanted.consistent and not known.consistent:
         placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
     otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
@@ -327,7 +328,7 @@ def _set_ordinary(
 def _without_placement(properties: BucketProperties) -> BucketProperties:
     """Properties without those that a conversion changes. ``updates=one`` comes again by itself."""
     unset = dict.fromkeys(
-        [*_PLACEMENT_PROPERTIES, "partition", *["updates"] * (properties.updates == "one")], msgspec.UNSET
+        [*PLACEMENT_PROPERTIES, *["updates"] * (properties.updates == "one")], msgspec.UNSET
     )
     return msgspec.structs.replace(properties, **unset)
 

@@ -1,7 +1,7 @@
 """Settings that hold for the whole cluster, in a table that gossip shares.
 
 The table is one value in the engine's system table. Each setting has its own timestamp, and the later value
-wins (``members/metadata.py``).
+wins.
 """
 
 from __future__ import annotations

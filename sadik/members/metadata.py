@@ -4,7 +4,8 @@ The record of a bucket or a user is a map of last-write-wins registers. Each fie
 last change, so nodes can change different fields at the same time, or on both sides of a network partition.
 
 A removal begins a new *incarnation* of the name, and so does the creation of a user. Changes that were made
-to an earlier incarnation are discarded, however late their timestamps are.
+to an earlier incarnation are discarded, however late their timestamps are. The exception is a change that has
+already moved data, such as a new N of a bucket.
 
 Versions before 0.7.0 know only one timestamp for the whole record, and the gossip digest has no field
 timestamps. A merge that combines two records therefore gives the result a greater timestamp than both have. A
@@ -72,6 +73,11 @@ class FieldStamps(Packed, frozen=True, omit_defaults=True):
 NEVER_SET: Final = FieldStamps()
 
 
+def stamps_or_whole(stamps: FieldStamps | None, stamp: int, *, is_removed: bool) -> FieldStamps:
+    """Return a record's field timestamps. An earlier version stores and sends only the record's ``stamp``."""
+    return FieldStamps.whole(stamp, begins_incarnation=is_removed) if stamps is None else stamps
+
+
 class RecordVersion(NamedTuple):
     """One node's version of a record.
 
@@ -102,6 +108,7 @@ def merge_versions(
     incarnation = max(side.stamps.incarnation for side in sides)
 
     def precedence(side: RecordVersion, field: str) -> tuple[object, ...]:
+        """Order by epoch, then by incarnation, then by timestamp. The rest only breaks ties."""
         is_current, is_overruled = side.stamps.base >= incarnation, field in side.stamps.overruled
         epoch, stamp = side.epochs.get(field, ()), side.stamps.of(field)
         return epoch, is_current, stamp, is_overruled, repr(side.values[field])
@@ -115,6 +122,7 @@ def merge_versions(
     overruled = [field for field, side in winners.items() if field in side.stamps.overruled]
     stamps = FieldStamps(base, incarnation, changed).with_overruled([*overruled, *resolve(values)])
 
+    # A result that one side already has keeps its timestamp, so that gossip comes to an end.
     top_rank = max(side.rank for side in sides)
     for side in sides:
         if (side.rank, side.stamps, side.values) == (top_rank, stamps, values):

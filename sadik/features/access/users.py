@@ -18,7 +18,7 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.features.access.rights import Level, User
-from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions
+from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions, stamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.properties import check_limit
@@ -68,7 +68,7 @@ class _StampedAccount(Account, frozen=True, array_like=True):
         return Account(*astuple(self)[:-1])
 
     def field_stamps(self) -> FieldStamps:
-        return self.stamps or FieldStamps.whole(self.stamp, begins_incarnation=self.removed)
+        return stamps_or_whole(self.stamps, self.stamp, is_removed=self.removed)
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[_StampedAccount])

@@ -293,11 +293,6 @@ class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
     stamps: FieldStamps | None = None
 
 
-def field_stamps_of(stamps: FieldStamps | None, stamp: int, is_removed: bool) -> FieldStamps:
-    """Return a record's field timestamps. An earlier version stores and sends none."""
-    return FieldStamps.whole(stamp, begins_incarnation=is_removed) if stamps is None else stamps
-
-
 def split_updates(properties: BucketProperties) -> tuple[BucketProperties, Updates]:
     """Split off a value of ``updates`` that earlier versions refuse; returns the rest, and the value."""
     if properties.updates == "one" or properties.updates == "spread":

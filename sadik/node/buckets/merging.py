@@ -13,14 +13,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions
-from sadik.node.buckets.facts import GossipedBucket, field_stamps_of, rank_of, split_updates, with_updates
+from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions, stamps_or_whole
+from sadik.node.buckets.facts import GossipedBucket, rank_of, split_updates, with_updates
 from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
 
 _PLACEMENT: Final = "placement"
 _REMOVED: Final = "is_removed"
-ALL_PROPERTIES: Final = BucketProperties.__struct_fields__
-_ORDINARY_PROPERTIES: Final = tuple(name for name in ALL_PROPERTIES if name not in PLACEMENT_PROPERTIES)
+_ORDINARY_PROPERTIES: Final = tuple(name for name in asdict(DEFAULTS) if name not in PLACEMENT_PROPERTIES)
 
 
 def fields_of(names: Iterable[str]) -> set[str]:
@@ -34,15 +33,16 @@ def stamp_of(stamps: FieldStamps, name: str) -> int:
     return stamps.of(field)
 
 
-def differing_properties(first: BucketProperties, second: BucketProperties) -> list[str]:
-    """Return the properties whose values differ. All spellings of "off" count as equal."""
-    one, other = (asdict(normalized(properties)) for properties in (first, second))
-    return [name for name in one if one[name] != other[name]]
+def named_properties(
+    current: BucketProperties, wanted: BucketProperties, given: Collection[str] = _ORDINARY_PROPERTIES
+) -> tuple[str, ...]:
+    """Return the properties that a change sets: the ``given`` ones, and those that change as a consequence.
 
-
-def replaced_properties(current: BucketProperties, wanted: BucketProperties) -> list[str]:
-    """Return the properties that a full replacement sets. The placement counts only if it changes."""
-    return [*_ORDINARY_PROPERTIES, *differing_properties(current, wanted)]
+    The placement counts only if it changes, because its timestamp dates the last conversion.
+    """
+    before, after = asdict(normalized(current)), asdict(normalized(wanted))
+    explicit = set(given).intersection(_ORDINARY_PROPERTIES)
+    return tuple(name for name in before if name in explicit or before[name] != after[name])
 
 
 def normalized(properties: BucketProperties) -> BucketProperties:
@@ -62,7 +62,10 @@ def without_single_coordinator(properties: BucketProperties) -> BucketProperties
 
 
 def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, list[str]]:
-    """Reset the properties that do not go with others. Returns the result, and their names."""
+    """Reset the properties that do not go with others. Returns the result, and their names.
+
+    The names omit a single coordinator, which nodes also choose and drop by themselves.
+    """
     properties = without_single_coordinator(properties)
     names = [name for name, _ in conflicts(properties)]
     return replace(properties, **{name: getattr(DEFAULTS, name) for name in names}), names
@@ -94,7 +97,7 @@ def merged_facts(ours: GossipedBucket, theirs: GossipedBucket) -> dict[str, Any]
 
 def _facts_of(entry: GossipedBucket) -> dict[str, Any]:
     facts = {name: getattr(entry, name) for name in ("stamp", "is_removed", "resized", "life")}
-    stamps = field_stamps_of(entry.stamps, entry.stamp, entry.is_removed)
+    stamps = stamps_or_whole(entry.stamps, entry.stamp, is_removed=entry.is_removed)
     return facts | {"stamps": stamps, "properties": with_updates(entry.properties, entry.updates)}
 
 

@@ -24,7 +24,7 @@ from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageErr
 from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
-from sadik.members.metadata import FieldStamps
+from sadik.members.metadata import FieldStamps, stamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets import merging
@@ -39,7 +39,6 @@ from sadik.node.buckets.facts import (
     StoredBucket,
     check_shared,
     compared_facts,
-    field_stamps_of,
     gossiped_facts,
     stored_facts,
     with_updates,
@@ -140,7 +139,7 @@ class BucketRegistry:
             bucket.generation, bucket.staged = generation, staged
             # Records without a stamp rank above the defaults if their properties were ever changed.
             bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
-            bucket.stamps = field_stamps_of(stored.stamps, bucket.stamp, stored.is_removed)
+            bucket.stamps = stamps_or_whole(stored.stamps, bucket.stamp, is_removed=stored.is_removed)
             bucket.resized, bucket.life = stored.resized, stored.life
             bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
             self.by_name[bucket.name] = bucket
@@ -313,7 +312,7 @@ class BucketRegistry:
         check_properties(properties)
         bucket = self.for_write(name)
         if named is None:
-            named = merging.replaced_properties(bucket.properties, properties)
+            named = merging.named_properties(bucket.properties, properties)
         fields = merging.fields_of(named)
         properties, overruled = merging.without_conflicts(
             merging.overlaid(bucket.properties, properties, fields)

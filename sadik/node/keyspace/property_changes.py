@@ -12,7 +12,7 @@ from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
-from sadik.node.buckets.merging import ALL_PROPERTIES, differing_properties, replaced_properties, stamp_of
+from sadik.node.buckets.merging import named_properties, stamp_of
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
@@ -27,12 +27,12 @@ class PropertyChange(NamedTuple):
     Attributes:
         properties: All properties, as they will be unless another change comes in between.
         named: The properties that this change sets.
-        is_backdated: It gets the lowest possible timestamp.
+        has_lowest_timestamp: Any concurrent change wins over it. A conversion ignores this.
     """
 
     properties: BucketProperties
     named: tuple[str, ...]
-    is_backdated: bool = False
+    has_lowest_timestamp: bool = False
 
 
 class PropertyChanges:
@@ -72,15 +72,15 @@ class PropertyChanges:
                 if not changes:
                     return
             properties = self._buckets.completed(bucket, with_changes(known.properties, changes))
-            named = {*changes, *differing_properties(known.properties, properties)} & {*ALL_PROPERTIES}
-            await self._apply(bucket, PropertyChange(properties, tuple(sorted(named)), only_unset))
+            named = named_properties(known.properties, properties, changes)
+            await self._apply(bucket, PropertyChange(properties, named, only_unset))
 
     async def set_properties(self, bucket: bytes, properties: BucketProperties) -> None:
         """Replace all properties of a bucket, except those that ``completed`` keeps. Raises as ``change``."""
         async with self._members.changing(self._buckets, bucket):
             properties = self._buckets.completed(bucket, properties)
-            named = replaced_properties(self._buckets.properties(bucket), properties)
-            await self._apply(bucket, PropertyChange(properties, tuple(named)))
+            named = named_properties(self._buckets.properties(bucket), properties)
+            await self._apply(bucket, PropertyChange(properties, named))
 
     async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
         known, properties = self._buckets.get(bucket), change.properties
@@ -161,5 +161,5 @@ class PropertyChanges:
             yield
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
-        stamp = 0 if change.is_backdated else self._store.stamp_above(0)
+        stamp = 0 if change.has_lowest_timestamp else self._store.stamp_above(0)
         await self._sync.durable(self._buckets.set_properties(bucket, change.properties, stamp, change.named))
