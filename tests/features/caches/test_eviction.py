@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from sadik.errors import InvalidRequest, Unavailable
+from sadik.features.caches.evictor import Evictor, _CacheState
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.resp_harness import decode
 from tests.backup.stories import disk_of, merged_of, restoring_at
@@ -341,3 +342,26 @@ def test_only_lfu_keeps_a_frequent_key_through_a_scan(policy):
             assert await cache.send("n1", "EXISTS k") == [b":%d\r\n" % (policy == "allkeys-lfu")]
 
     run(story())
+
+
+@pytest.mark.parametrize(
+    ("has_failed", "are_up", "excludes", "growth", "waits", "has_given_up"),
+    [
+        (True, True, False, 200, True, False),
+        (True, False, True, 200, True, False),
+        (True, True, False, 201, False, True),
+        (True, False, False, 0, False, False),
+        (False, True, False, 0, False, False),
+        (False, True, False, 201, False, False),
+    ],
+)
+def test_the_wait_for_a_purge_ends_when_it_succeeds_is_impossible_or_the_cache_has_grown_by_a_fifth(
+    has_failed, are_up, excludes, growth, waits, has_given_up
+):
+    evictor = Evictor.__new__(Evictor)
+    evictor._replicas = Mock(
+        has_failed=has_failed, are_all_replicas_up=are_up, bytes_of=lambda _: 900 + growth
+    )
+    cache = _CacheState(Mock(), Mock(), share=1000, ceiling=950, excludes=excludes, throttled_at=900)
+    evictor._check_throttle(cache)
+    assert (cache.throttled_at > 0, cache.ceiling == 950, cache.has_given_up) == (waits, waits, has_given_up)

@@ -10,15 +10,18 @@ import random
 from contextlib import asynccontextmanager
 from itertools import count, product
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
 from sadik.causality.context import decode_hint
+from sadik.commands.context_batches import ContextBatches
 from sadik.errors import SadikError
 from sadik.ids import STAMP_LOGIC_BITS
+from sadik.kernels import batch as columns
 from sadik.node.buckets.properties import BucketProperties
 from sadik.node.coordinator.routing import node_hint
-from sadik.node.quorums.options import RequestOptions
+from sadik.node.quorums.options import DEFAULT, RequestOptions
 from tests.commands.nodes import OK, Error, done, serving
 from tests.network import in_virtual_time
 
@@ -311,3 +314,37 @@ async def test_gets_and_puts_with_options_have_their_events_and_invalidations(si
         await nodes.pass_s(3)
         await done(writer, [("SADIK.PUT", key, "", "second", "W", 1) for key in keys])
         assert sorted(message[-1] for message in await listener.drain(1)) == keys
+
+
+def stage_of(*, deadline_ns=0, is_ordered=False, from_node=False, tracker=None):
+    session = Mock(from_node=from_node, tracker=tracker)
+    pipeline = Mock(session=session, bucket=b"0", open=0, is_ordered=is_ordered, deadline_ns=deadline_ns)
+    return pipeline, {
+        None: [Mock(keys=[b"key"], options=DEFAULT, operation=(columns.CONTEXT_GET, b"", None))]
+    }
+
+
+def idle_server():
+    server = Mock()
+    server.node.events.of_commands = server.node.buckets.is_exact.return_value = False
+    server.node.batches.deadline_ns.return_value = 500
+    return server
+
+
+@pytest.mark.parametrize("reason", ["is_ordered", "from_node", "tracker"])
+def test_a_stage_that_is_ordered_forwarded_or_tracked_runs_in_its_handlers(reason):
+    server, (pipeline, stage) = idle_server(), stage_of(**{reason: True})
+    batches = ContextBatches(server, Mock())
+    assert not batches.add(pipeline, stage)
+    batches.submit()
+    assert (pipeline.open, stage[None][0].operation, server.node.batches.submit.called) == (0, None, False)
+
+
+@pytest.mark.parametrize(("deadlines_ns", "shared_ns"), [([100, 0, 200], 500), ([100, 300, 200], 300)])
+def test_a_request_near_its_deadline_does_not_shorten_the_time_of_its_batch(deadlines_ns, shared_ns):
+    server, stages = idle_server(), [stage_of(deadline_ns=deadline_ns) for deadline_ns in deadlines_ns]
+    batches = ContextBatches(server, Mock())
+    assert all(batches.add(*stage) for stage in stages)
+    batches.submit()
+    assert [call.args[-1] for call in server.node.batches.submit.mock_calls] == [shared_ns]
+    assert [pipeline.deadline_ns for pipeline, _ in stages] == [one or 500 for one in deadlines_ns]

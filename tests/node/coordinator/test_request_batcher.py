@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from sadik.errors import InvalidContext, LimitReached, Unavailable
+from sadik.kernels import batch as columns
 from sadik.node.embedded import form_cluster, open_node
 from sadik.node.policies import Policies, ReplicaSelection
 from tests.network import in_virtual_time
@@ -172,3 +173,28 @@ async def test_a_fallback_request_behind_one_that_is_kept_from_older_nodes():
         await cluster.pass_s(5)
         assert all(await asyncio.gather(node.put(forwarded, b"1"), node.put(b"k", b"2")))
         assert (await node.get(b"k")).values == [b"2"]
+
+
+@in_virtual_time
+async def test_a_get_that_the_read_of_its_batch_leaves_out_is_sent_again(monkeypatch):
+    """The replicas are read here, because the other nodes are too old to coordinate a get."""
+    async with core_cluster(4) as cluster:
+        order = cluster.preference(b"k")
+        node, keys = cluster.node(order[-1]), cluster.keys_of(order, 3)
+        for key in keys:
+            await node.put(key, key, w=3)
+        ask, counts = node.batches.updates.ask, []
+
+        def leave_out_the_last(batch, deadline_ns, options, then):
+            def on_read(flight, news):
+                counts.append(batch.count)
+                if len(counts) == 1:
+                    batch.status[batch.count - 1] = columns.AGAIN
+                then(flight, news)
+
+            return ask(batch, deadline_ns, options, on_read)
+
+        node.batches.may_forward_contexts = lambda: False
+        monkeypatch.setattr(node.batches.updates, "ask", leave_out_the_last)
+        reads = await asyncio.wait_for(asyncio.gather(*(node.get(key, r=1) for key in keys)), 5)
+        assert ([read.values for read in reads], counts) == ([[key] for key in keys], [3, 1])

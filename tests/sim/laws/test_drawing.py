@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import msgspec
 import pytest
 
@@ -55,3 +57,31 @@ def test_page_sizes_go_from_one_up_and_come_back():
     assert (min(drawn), copy_source.PAGE_KEYS) == (1, shipped)
     assert 100 < max(drawn) <= shipped
     assert len(page_constants()) > 40
+
+
+def kinds_of(plan):
+    return [act.kind for episode in plan.episodes for act in episode.acts]
+
+
+def test_the_optional_parts_are_in_a_minority_of_the_trials_and_only_where_they_are_safe():
+    plans, parts = [draw_trial(seed) for seed in range(600)], Counter()
+    for plan in plans:
+        kinds = kinds_of(plan)
+        parts.update({*kinds, *(name for bucket in plan.buckets for name in bucket.workloads)})
+        assert not (plan.absent and {"wipe_founder", "lose_newcomer"} & {*kinds})
+        assert plan.sites == 3 or "lose_home" not in kinds
+        for bucket in plan.buckets:
+            if bucket.name.startswith("python") and bucket.properties.get("ttl_ms") == 1000 * plan.beat_s:
+                assert bucket.workloads == ("logins",)
+                parts["short default TTL"] += 1
+        if "back_up" in kinds:
+            assert (plan.nodes, kinds[0], "restore" in kinds) == (1, "back_up", True)
+            assert all(episode.settles for episode in plan.episodes)
+        elif kinds[-1:] in (["wipe_founder"], ["lose_newcomer"]):
+            parts["last act"] += 1
+    names = ["administration", "logins", "python calls", "python counters", "archive", "last act"]
+    assert all(0.03 < parts[name] / len(plans) < 0.25 for name in names), parts
+    assert 0 < parts["short default TTL"] < parts["logins"] / 2
+    failbacks = [kinds_of(plan)[0] for plan in plans if plan.sites == 3 and plan.buckets[-1].name == "desk"]
+    assert {*failbacks} == {"lose_home", "cut_site"}
+    assert all(plan.sites for plan in plans if "cut_site" in kinds_of(plan))

@@ -21,11 +21,12 @@ def test_properties_change_one_by_one(caplog):
             before = await bucket("GET")
             changed = before | {"ttl_ms": 1000, "bytes_max": 1 << 20}
             assert await bucket("SET", '{"ttl_ms": "1s", "bytes_max": "1MiB"}') == changed
+            assert await bucket("SET", "{}".ljust(1 << 16)) == changed
             for changes, start in (
                 ("[", b"-ERR these are no bucket properties"),
                 ('{"exact": true}', b"-ERR these are no bucket properties"),
                 ('{"consistent": true, "r": 1}', b"-ERR r does not go with consistent"),
-                (" " * 70_000, b"-LIMIT properties take at most"),
+                ("{}".ljust((1 << 16) + 1), b"-LIMIT properties take at most"),
             ):
                 assert (await bucket("SET", changes)).startswith(start)
             exact = changed | {"consistent": True, "slots": True}
@@ -34,4 +35,4 @@ def test_properties_change_one_by_one(caplog):
 
     with caplog.at_level(logging.INFO, LOGGER):
         run(story())
-    assert [it.facts["change"] for it in caplog.records if it.name == LOGGER] == ["SADIK.BUCKET SET"] * 2
+    assert [it.facts["change"] for it in caplog.records if it.name == LOGGER] == ["SADIK.BUCKET SET"] * 3
