@@ -51,7 +51,7 @@ async def race_increments(sites, commands, *, shares_connection):
 
 
 @pytest.mark.parametrize("commands", [STRING, FIELD, ("INCR #", "MGET other #", "SET # $")], ids=str)
-@pytest.mark.parametrize("quorums", [*INTERSECTING, {"r": 1, "w": 1}], ids=str)
+@pytest.mark.parametrize("quorums", [{"r": 1, "w": 1}, *INTERSECTING], ids=str)
 def test_a_connection_reads_the_state_that_it_has_watched(quorums, commands):
     async def story(sites):
         await slow_down_n4(sites, quorums)
@@ -91,5 +91,16 @@ def test_a_local_read_does_not_wait_for_a_watch_of_the_same_turn():
         watcher.send(["WATCH", "k"])
         assert await sites.counted(reader("GETRANGE", "k", "0", "0")) == ("v", 0)
         assert await sites.counted(watcher.take()) == (OK, 1)
+
+    across(story, 2)
+
+
+def test_an_update_of_a_watched_key_and_another_one_writes_both():
+    async def story(sites):
+        client = await sites.connect("n1")
+        await client("RPUSH", "{t}from", "a", "b")
+        assert await client("WATCH", "{t}from") == OK
+        assert await client("RPOPLPUSH", "{t}from", "{t}to") == "b"
+        assert [await client("LRANGE", key, "0", "-1") for key in ("{t}from", "{t}to")] == [["a"], ["b"]]
 
     across(story, 2)
