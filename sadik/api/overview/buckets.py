@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -14,11 +13,12 @@ from sadik.features.conversions.driver import ConversionProgress
 from sadik.features.conversions.late_writes import LATE_PREFIX
 from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
 from sadik.ids import NodeId, node_of
-from sadik.plurals import counted, duration
+from sadik.plurals import counted, duration, plural
 
 LARGE_BYTES: Final = 1 << 30
 """A smaller bucket never counts as too large, however little the other nodes hold."""
-_NAMED_MAX: Final = 16
+NAMED_MAX: Final = 16
+"""The most buckets that are named for one kind of finding."""
 
 Findings = Iterator[tuple[str, str, str]]
 
@@ -82,17 +82,17 @@ def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
         if one.outgrows:
             yield (
                 "warning",
-                f"Bucket {_shown(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
+                f"Bucket {shown(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
                 "Adding nodes does not help a bucket with together=true. Split its keys across several "
                 "buckets, or give its nodes larger disks",
             )
     layout = node.members.state.layout
     scattered = [one.name for one in at_risk(node.buckets) if is_scattered(one, layout)]
-    for number, name in enumerate(scattered[:_NAMED_MAX], 1):
-        more = len(scattered) - number if number == _NAMED_MAX else 0
+    for number, name in enumerate(scattered[:NAMED_MAX], 1):
+        more = len(scattered) - number if number == NAMED_MAX else 0
         yield (
             "warning",
-            f"Bucket {_shown(name)} receives cross-partition scripts or transactions, which fail with "
+            f"Bucket {shown(name)} receives cross-partition scripts or transactions, which fail with "
             "CROSSSLOT or run without isolation"
             + (f". The same applies to {counted(more, 'more bucket')}" if more else ""),
             f"Run `{together_command(name)}`. If its applications need no isolation, set updates=spread",
@@ -106,9 +106,9 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
             source = name.removeprefix(LATE_PREFIX).rpartition(b".")[0]
             yield (
                 "warning",
-                f"Bucket {_shown(source)} became strongly consistent without a node that had the only copy "
+                f"Bucket {shown(source)} became strongly consistent without a node that had the only copy "
                 "of some writes. They are kept in a separate bucket",
-                f"After `sadik hints --wait --all`, run `sadik export {_shown(name)}`, "
+                f"After `sadik hints --wait --all`, run `sadik export {shown(name)}`, "
                 "import the keys that you need, and remove that bucket",
             )
     told = {one.bucket: one for report in reports.values() for one in report.conversions}
@@ -119,7 +119,7 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
         if reason and bucket.stops_writes:
             yield (
                 "error",
-                f"Bucket {_shown(name)} is rejecting {'requests' if bucket.stops_reads else 'writes'} "
+                f"Bucket {shown(name)} is rejecting {'requests' if bucket.stops_reads else 'writes'} "
                 f"because its conversion by node {driver} is blocked: {reason}",
                 "The conversion completes automatically once all nodes are up. Start any node that is down, "
                 "or use `sadik replace` and `sadik remove`",
@@ -128,28 +128,29 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
             left = f", about {duration(progress.work.left_ms)} left" if progress.work.left_ms else ""
             yield (
                 "warning",
-                f"Bucket {_shown(name)} is being converted by node {driver}"
+                f"Bucket {shown(name)} is being converted by node {driver}"
                 + f": {progress.work.percent} %{left}" * (name in told),
                 "Keep all nodes up until it completes, or cancel it with `sadik bucket cancel`",
             )
 
 
 def conflict_findings(node: FullNode) -> Findings:
-    """A warning for each bucket or user with fields that were reset, because changes conflicted."""
+    """Warn of buckets and users with fields that were reset, because changes conflicted."""
     buckets = [bucket for bucket in node.buckets.by_name.values() if bucket.stamps.overruled]
-    for bucket in buckets[:_NAMED_MAX]:
+    for bucket in buckets[:NAMED_MAX]:
         yield (
             "warning",
-            f"Bucket {_shown(bucket.name)} has lost its value of {', '.join(bucket.stamps.overruled)}, "
+            f"Bucket {shown(bucket.name)} has lost its value of {', '.join(bucket.stamps.overruled)}, "
             "which conflicted with another change of its properties",
             "Set it again with `sadik bucket set`. To accept the default, set that",
         )
-    for name, permissions in islice(node.users.overruled().items(), _NAMED_MAX):
+    # Readers of the overview need not have the permission to list users.
+    if count := len(node.users.overruled()):
         yield (
             "warning",
-            f"User {name} has lost the permissions {', '.join(permissions)}, because concurrent changes "
-            f"together exceeded {GRANTS_MAX} bucket patterns",
-            "Set them again with `sadik user set`",
+            f"{counted(count, 'user')} {plural(count, 'has', 'have')} lost permissions, because concurrent "
+            f"changes together exceeded {GRANTS_MAX} bucket patterns",
+            "Check the permissions in `sadik user list`, and set them again with `sadik user set`",
         )
 
 
@@ -159,7 +160,7 @@ def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
         for one in report.oversized:
             yield (
                 "warning",
-                f"Key {_shown(one.key)} in bucket {_shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
+                f"Key {shown(one.key)} in bucket {shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
                 f"of siblings on node {node_of(node)}. This exceeds the message size limit, so the key "
                 "cannot be repaired or rebalanced",
                 f"Overwrite the siblings with a SET on node {node_of(node)}. To keep them, start all nodes "
@@ -167,5 +168,6 @@ def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
             )
 
 
-def _shown(name: bytes) -> str:
+def shown(name: bytes) -> str:
+    """Percent-encode the name of a bucket or key."""
     return quote(name, safe="")

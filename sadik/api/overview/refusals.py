@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
-from urllib.parse import quote
 
 from sadik.api.full_node import FullNode
-from sadik.api.overview.buckets import Findings
+from sadik.api.overview.buckets import NAMED_MAX, Findings, shown
 from sadik.api.overview.report import NodeReport
 from sadik.features.access.quotas import Quota
 from sadik.ids import NodeId, node_of
 from sadik.node.buckets import registry
 from sadik.plurals import counted, plural
-
-_NAMED_MAX: Final = 16
 
 
 def cluster_refusals(node: FullNode, full_quotas: Sequence[Quota]) -> Findings:
@@ -30,13 +26,14 @@ def cluster_refusals(node: FullNode, full_quotas: Sequence[Quota]) -> Findings:
     if len(node.buckets.by_name) >= registry.BUCKETS_MAX:
         yield (
             "error",
-            f"Writes to new buckets are rejected: the cluster has its maximum of {registry.BUCKETS_MAX}",
+            "Writes to new buckets are rejected: the cluster has its maximum of "
+            f"{counted(registry.BUCKETS_MAX, 'bucket')}",
             "Use the existing buckets",
         )
-    for quota in [quota for quota in full_quotas if quota.what == "bucket"][:_NAMED_MAX]:
+    for quota in [quota for quota in full_quotas if quota.what == "bucket"][:NAMED_MAX]:
         yield (
             "error",
-            f"Bucket {quote(quota.key[1:], safe='')} is rejecting writes that add data: it holds "
+            f"Bucket {shown(quota.key[1:])} is rejecting writes that add data: it holds "
             f"{quota.held} bytes, and its quota is {quota.bytes_max}",
             "Delete keys, or raise the bucket's bytes_max",
         )

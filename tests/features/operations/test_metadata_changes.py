@@ -148,9 +148,10 @@ def test_the_doctor_reports_conflicting_changes_until_the_property_is_set_again(
             await user(one, "n3", "set", admin=["b"] * 200)
             await one.heal()
             await one.pass_s(1)
-            bucket, ann = [text for _, text, _ in conflict_findings(one.node("n2"))]
+            (_, bucket, _), (_, users, remedy) = conflict_findings(one.node("n2"))
             assert bucket.startswith("Bucket 0 has lost its value of lww,")
-            assert ann.startswith("User ann has lost the permissions admin,")
+            assert users.startswith("1 user has lost permissions,")
+            assert "ann" not in users + remedy
             await change(one, "n1", lww=False)
             await user(one, "n3", "set", admin=[])
             assert [*conflict_findings(one.node("n2"))] == []
