@@ -508,12 +508,12 @@ class Cluster:
         """
         if self._routes is not None and self._routes.cluster != routes.cluster:
             raise ProtocolError("it belongs to another cluster now")
-        self.is_exact = routes.is_exact
         self.has_resolver |= routes.has_resolver
         self.ttl_ms_min = min(filter(None, (self.ttl_ms_min, routes.ttl_ms)), default=0)
         if self._routes is not None and routes.version < self._routes.version:
             return
-        self._routes = routes
+        # A conversion keeps the layout's version, so the last answer with the newest version decides.
+        self._routes, self.is_exact = routes, routes.is_exact
         addresses = {place.address for place in routes.places if place.address is not None}
         for address in sorted(addresses - self._pools.keys()):
             self._pools[address] = self._pool(address)

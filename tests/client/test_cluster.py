@@ -202,6 +202,24 @@ def test_older_layout_is_not_taken():
     asyncio.run(story())
 
 
+@pytest.mark.parametrize("is_exact", [False, True])
+@pytest.mark.parametrize("version", [4, 5])
+def test_only_a_current_layout_changes_the_consistency_mode(version, is_exact):
+    """A conversion keeps the layout's version, and a node with an older version may not know of it."""
+
+    async def story() -> None:
+        node = FakeNode(nothing)
+        async with fakes(node):
+            lay_out([node], version=5, is_exact=is_exact)
+            async with client(node, limits=Limits(refresh_interval_ms=1)) as session:
+                lay_out([node], version=version, is_exact=not is_exact)
+                before = node.asked
+                await until(lambda: node.asked > before + 1)
+                assert session._cluster.is_exact == (is_exact if version == 4 else not is_exact)
+
+    asyncio.run(story())
+
+
 def test_node_that_left_is_let_go():
     """Its connections end once nothing is under way on them."""
 
