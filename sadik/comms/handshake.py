@@ -98,6 +98,8 @@ def refuse(refusal: Refuse) -> bytes:
 class InboundHandshake:
     """The accepting side of a handshake: it sends CHALLENGE, receives HELLO, and sends WELCOME.
 
+    Attributes:
+        foreign_caller: The refused peer, if it is in another cluster and has asked for this node by name.
     Args:
         keys: The result of ``keys_of``.
     """
@@ -107,6 +109,7 @@ class InboundHandshake:
         self._keys = keys
         self._nonce = entropy.random_bytes(NONCE_BYTES)
         self._hello_transcript = b""
+        self.foreign_caller = ""
 
     def challenge(self) -> bytes:
         """CHALLENGE as a frame, the first one of a connection."""
@@ -127,8 +130,9 @@ class InboundHandshake:
         if hello.lane not in LANES:
             return Refuse(NOT_ADMITTED, f"there is no lane {hello.lane}")
         if reason := check_cluster(self._identity, identity):
-            is_wanted = identity.cluster_id and hello.wanted == self._identity.node
-            return Refuse(NOT_ADMITTED, reason, identity.node if is_wanted else "")
+            if identity.cluster_id and hello.wanted == self._identity.node:
+                self.foreign_caller = identity.node
+            return Refuse(NOT_ADMITTED, reason)
         if hello.wanted and hello.wanted != self._identity.node:
             return Refuse(NOT_ADMITTED, f"this is node {self._identity.node}, not {hello.wanted}")
         self._keys = shared

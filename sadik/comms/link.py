@@ -306,6 +306,10 @@ class Link:
         if arrived and not self.ended:
             self.stream.deliver(arrived)
 
+    def foreign_caller(self) -> str:
+        """Return ``InboundHandshake.foreign_caller``, or ``""`` if this node has dialled."""
+        return self._greeting.foreign_caller if isinstance(self._greeting, InboundHandshake) else ""
+
     def _shake_hands(self, arrived: list[Frame]) -> list[Frame]:
         """Continue the handshake, and return the messages that arrived after its end."""
         if isinstance(self._greeting, InboundHandshake):

@@ -443,7 +443,7 @@ class Links(ABC):
                 del self._closing[refused[0]]
                 refused[0].wire.abort()
             if refusal.code == NOT_ADMITTED:
-                self.foreign_callers.note(refusal.node)
+                self.foreign_callers.note(link.foreign_caller())
                 name = f" as node {link.identity.node}" if link.identity.node else ""
                 if self._log_throttle.is_due(f"{peer.rpartition(':')[0]}{name} {refusal.reason}"):
                     log.warning("%s%s is not let in: %s", peer, name, refusal.reason)

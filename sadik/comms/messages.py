@@ -246,9 +246,8 @@ class Welcome(Packed, frozen=True):
 class Refuse(Packed, frozen=True):
     """REFUSE: ends a handshake.
 
-    ``code`` is one of the constants below, and ``reason`` is for the log. ``node`` is empty, or with
-    ``LINKED`` the refusing node. With ``NOT_ADMITTED`` it is a caller from another cluster that has asked for
-    the refusing node by name.
+    ``code`` is one of the constants below, and ``reason`` is for the log. ``node`` is the refusing node with
+    ``LINKED``, and otherwise empty.
     """
 
     code: Unsigned
