@@ -10,7 +10,8 @@ tombstones (``node/data/purges.py``). A read need not know of that.
 
 Nodes remove an expired record within seconds, long before the floor reaches it. So for a key with a TTL the
 session also compares values. A read may lack entries once all values under them have expired, unless it shows
-a value that the session has seen replaced, deleted or expired.
+a value that the session has seen replaced, deleted or expired. Replies carry no dots, so a value is
+identified by its write time in milliseconds, and matched to the entries by that time.
 
 In two more cases a context shrinks although nothing is missing. A single node forgets the entries of its
 earlier runs at once, so a session on one node does not compare. And a full context keeps only its newest
@@ -35,19 +36,30 @@ DEFAULT_TTL: Final = 0
 """Stands for the expiry time of a value that was written with the bucket's default TTL."""
 
 
+class SeenValue(NamedTuple):
+    """A live value of a key. Both times are Unix milliseconds.
+
+    Attributes:
+        written_ms: The write time, which identifies the value.
+        expires_ms: The expiry time; infinite without a TTL, or DEFAULT_TTL.
+    """
+
+    written_ms: int
+    expires_ms: float
+
+
 class Seen(NamedTuple):
     """The writes of a key that a session has seen.
 
     Attributes:
         entries, floor: The latest timestamp of each actor, never mutated; and the context's floor, or 0.
-        values: The live values under the entries, each as its time of writing and its expiry time, in Unix
-            milliseconds. The expiry time may be infinite, or DEFAULT_TTL.
+        values: The live values under the entries.
         has_ttl: Whether the key has had a TTL.
     """
 
     entries: Mapping[int, int]
     floor: int = 0
-    values: tuple[tuple[int, float], ...] = ()
+    values: tuple[SeenValue, ...] = ()
     has_ttl: bool = False
 
 
@@ -99,8 +111,8 @@ class Contexts:
         """Keep the context of a write, and add ``written`` to what the session has seen."""
         known = self.seen(key)
         # The write has replaced all values, except those under entries that its context lacks.
-        newest_ms = stamp_ms(max(_missing(written, known).values(), default=0))
-        values = tuple([value for value in known.values if value[0] <= newest_ms])
+        last_missing_ms = _last_missing_ms(written, known)
+        values = tuple([value for value in known.values if value.written_ms <= last_missing_ms])
         self._keep(key, context, _merged(Seen(known.entries, known.floor, values, known.has_ttl), written))
 
     def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
@@ -130,22 +142,40 @@ def covers(context: bytes, seen: Seen) -> bool:
 def stale_until_ms(reply: Reply, seen: Seen, default_ttl_ms: int) -> float:
     """Return the nodes' time from which expiry explains all that a read lacks of ``seen``.
 
-    It is 0 if the read is not stale, and infinite if it is stale at any time.
+    It is 0 if the read is not stale, and infinite if it is stale at any time. Otherwise it is the latest
+    expiry time of the values that the session has seen and the read lacks.
     """
     if covers(reply.context, seen):
         return 0
     shown = seen_in(reply)
     if not seen.has_ttl or _lacks_flush(shown, seen) or _shows_removed_value(shown, seen):
         return math.inf
-    newest_ms, times = stamp_ms(max(_missing(shown, seen).values())), dict(shown.values)
-    return max(
-        [
-            written_ms + default_ttl_ms if expiry_ms == DEFAULT_TTL else expiry_ms
-            for written_ms, expiry_ms in seen.values
-            if written_ms <= newest_ms and (written_ms not in times or written_ms == newest_ms)
-        ],
-        default=0,
-    )
+    expiry_times = [
+        value.written_ms + default_ttl_ms if value.expires_ms == DEFAULT_TTL else value.expires_ms
+        for value in _missing_values(shown, seen)
+    ]
+    return max(expiry_times, default=0)
+
+
+def _missing_values(shown: Seen, seen: Seen) -> list[SeenValue]:
+    """Return the values of ``seen`` that may lie under a missing entry, and that a read does not show."""
+    last_missing_ms = _last_missing_ms(shown, seen)
+    # A shown value from the millisecond of the last missing entry may be another actor's, so it is ignored.
+    shown_times = _write_times(shown) - {last_missing_ms}
+    return [
+        value
+        for value in seen.values
+        if value.written_ms <= last_missing_ms and value.written_ms not in shown_times
+    ]
+
+
+def _last_missing_ms(shown: Seen, seen: Seen) -> int:
+    """Return the time of the newest missing entry, or 0. No later value lies under a missing entry."""
+    return stamp_ms(max(_missing(shown, seen).values(), default=0))
+
+
+def _write_times(seen: Seen) -> set[int]:
+    return {value.written_ms for value in seen.values}
 
 
 def _missing(shown: Seen, seen: Seen) -> dict[int, int]:
@@ -167,16 +197,23 @@ def _lacks_flush(shown: Seen, seen: Seen) -> bool:
 
 
 def _shows_removed_value(shown: Seen, seen: Seen) -> bool:
-    """Return True if a read has a value that ``seen`` covers, but does not count as live."""
-    unseen = [
-        (stamp_ms(seen.entries.get(actor, 0)), stamp_ms(timestamp))
-        for actor, timestamp in shown.entries.items()
-        if timestamp > seen.entries.get(actor, 0)
-    ]
-    return any(
-        not any(after_ms < written_ms <= last_ms or written_ms == last_ms for after_ms, last_ms in unseen)
-        for written_ms in dict(shown.values).keys() - dict(seen.values).keys()
-    )
+    """Return True if a read shows a value that the session has seen replaced, deleted or expired.
+
+    Such a value is not among the session's live values, and is not from a write that is new to the session.
+    """
+    unknown_times = _write_times(shown) - _write_times(seen)
+    return any(not _may_be_new(written_ms, shown, seen) for written_ms in unknown_times)
+
+
+def _may_be_new(written_ms: int, shown: Seen, seen: Seen) -> bool:
+    """Return True if a write time lies among the events of some actor that only ``shown`` covers."""
+    for actor, timestamp in shown.entries.items():
+        known = seen.entries.get(actor, 0)
+        known_ms, last_ms = stamp_ms(known), stamp_ms(timestamp)
+        # The actor's last event is new even if it shares its millisecond with the last known one.
+        if timestamp > known and (known_ms < written_ms < last_ms or written_ms == last_ms):
+            return True
+    return False
 
 
 def _merged(before: Seen, new: Seen) -> Seen:
@@ -191,7 +228,7 @@ def _merged(before: Seen, new: Seen) -> Seen:
 
 def seen_in(reply: Reply) -> Seen:
     """The writes that a read shows."""
-    values = [(one.stamp_ms, one.expires_at_ms or math.inf) for one in reply.siblings]
+    values = [SeenValue(one.stamp_ms, one.expires_at_ms or math.inf) for one in reply.siblings]
     return _with_values(seen_by(reply.context), values)
 
 
@@ -200,14 +237,16 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
     seen = seen_by(context)
     if is_delete or not seen.entries:
         return _with_values(seen, [])
+    # The reply has only a context, whose newest entry is taken for the write.
     timestamp, actor = max([(timestamp, actor) for actor, timestamp in seen.entries.items()])
+    written_ms = stamp_ms(timestamp)
     if ttl_ms is not None:
-        return _with_values(seen, [(stamp_ms(timestamp), stamp_ms(timestamp) + ttl_ms)])
-    return _with_values(seen, [(stamp_ms(timestamp), DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
+        return _with_values(seen, [SeenValue(written_ms, written_ms + ttl_ms)])
+    return _with_values(seen, [SeenValue(written_ms, DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
 
 
-def _with_values(seen: Seen, values: list[tuple[int, float]]) -> Seen:
-    has_ttl = any(expiry_ms < math.inf for _, expiry_ms in values) or any(map(_is_ephemeral, seen.entries))
+def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:
+    has_ttl = any(one.expires_ms < math.inf for one in values) or any(map(_is_ephemeral, seen.entries))
     return Seen(seen.entries, seen.floor, tuple(values), has_ttl)
 
 

@@ -104,7 +104,7 @@ class Session:
         extra, may_be_old = _options(options), options.get("R") == 1
         operations = [self._read_operation(name, extra, may_be_old=may_be_old) for name in names]
         # A read need not show writes that the session sees only after the read has begun.
-        floors = [self._contexts.seen(name) for name in names]
+        seen_by_key = [self._contexts.seen(name) for name in names]
         found: list[Reply | SadikError] = [_NOT_RUN] * len(names)
         left = list(range(len(names)))
         reads = 0
@@ -112,10 +112,10 @@ class Session:
             await self._cluster.run([operations[number] for number in left], until)
             now_ms = None
             for number in left:
-                judged, until_ms = self._read_result(operations[number], floors[number])
-                if now_ms is None and 0 < until_ms < math.inf:
+                judged, stale_before_ms = self._read_result(operations[number], seen_by_key[number])
+                if now_ms is None and 0 < stale_before_ms < math.inf:
                     now_ms = await self._cluster_time_ms(operations[number], until)
-                if isinstance(judged, Reply) and until_ms > (now_ms or 0):
+                if isinstance(judged, Reply) and stale_before_ms > (now_ms or 0):
                     self._cluster.stale += 1
                     judged = StaleRead(_STALE, judged)
                 # A stale answer is more useful than the failure of the next node.
@@ -137,9 +137,9 @@ class Session:
             if loop.time() + pause_s >= until or not self._cluster.is_open:
                 break
             await asyncio.sleep(pause_s)
-        for name, one, operation, floor in zip(names, found, operations, floors, strict=True):
+        for name, one, operation, seen in zip(names, found, operations, seen_by_key, strict=True):
             if isinstance(one, Reply) and self._checks_staleness(operation):
-                self._contexts.on_read(name, one, floor)
+                self._contexts.on_read(name, one, seen)
             elif isinstance(one, Reply):
                 self._contexts.replace(name, seen_in(one), one.context)
         return dict(zip(keys, found, strict=True))
@@ -166,7 +166,7 @@ class Session:
         is_exact = self._cluster.is_exact and not operation.may_be_old
         return self._monotonic and not self._cluster.alone and not is_exact
 
-    def _read_result(self, operation: Operation, floor: Seen) -> tuple[Reply | SadikError, float]:
+    def _read_result(self, operation: Operation, seen: Seen) -> tuple[Reply | SadikError, float]:
         """Return the reply or the error of a read, and the nodes' time until which the reply is stale."""
         if operation.failure is not None:
             return operation.failure, 0
@@ -176,7 +176,7 @@ class Session:
             return error, 0
         if not self._checks_staleness(operation):
             return reply, 0
-        return reply, stale_until_ms(reply, floor, self._cluster.ttl_ms_min)
+        return reply, stale_until_ms(reply, seen, self._cluster.ttl_ms_min)
 
     # Writes.
 

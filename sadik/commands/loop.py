@@ -351,8 +351,11 @@ class TransactionLoop:
             keys = {record.digest: None for record in transaction.used}
             self._ordered = self._server.executor.commit_order.add(keys, done)
             done = self._ordered.on_told
-        # WATCH commits like an update without changes, so that later reads see the state that it has marked.
-        is_update = self._is_update or self.runs[0][1][0].command.is_on_watches
+        # WATCH, UNWATCH and SADIK.MARK share a loop with no other command, so the first job tells. They
+        # commit like an update without changes, so that later reads see the state that has been marked.
+        _, jobs = self.runs[0]
+        is_watch_loop = jobs[0].command.is_on_watches
+        is_update = self._is_update or is_watch_loop
         refused = self._replication.commit(transaction, self._options, self._deadline_ns, done, is_update)
         if refused is not None:
             self._leave_order()
@@ -480,7 +483,8 @@ def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
 
 
 def _depends_on_writes(job: Job) -> bool:
-    """Return True for WATCH and for writes. GETEX has the flag of a write, but without an option it reads."""
+    """Return True for writes, and for WATCH, UNWATCH and SADIK.MARK."""
+    # GETEX has the flag of a write, but without an option it only reads.
     is_read = job.command.name == "getex" and len(job.arguments) == 2
     return job.command.is_on_watches or (job.writes and not is_read)
 

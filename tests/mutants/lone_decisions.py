@@ -61,5 +61,5 @@ def a_paused_node_runs_old_input() -> Iterator[None]:
 @contextmanager
 def a_stand_in_reads_only_its_own_site() -> Iterator[None]:
     """The successor of a lost home ignores a site that has more of the home's writes."""
-    with replaced(selection, "is_substitute", lambda targets, local, sites, ranks: sites != sites):
+    with replaced(selection, "is_stand_in", lambda targets, local, sites, ranks: sites != sites):
         yield

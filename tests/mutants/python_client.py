@@ -38,7 +38,7 @@ def a_key_with_a_ttl_is_never_stale() -> Iterator[None]:
 @contextmanager
 def a_context_has_no_cutoff() -> Iterator[None]:
     """A context does not tell that versions may have been purged."""
-    with overridden(node, "Purges", of_key=lambda *_: 0):
+    with overridden(node, "Purges", key_cutoff=lambda *_: 0):
         yield
 
 

@@ -1,4 +1,4 @@
-"""A replica that serves in place of others counts as current only once it has compared itself."""
+"""A replica that serves in place of others counts as current only once it has run anti-entropy."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def round_trips(sites, name):
 
 
 @pytest.mark.parametrize(("nodes", "count", "fault"), [(3, 1, "cut"), (6, 1, "pause"), (6, 2, "kill")])
-def test_a_stand_in_reads_all_sites_until_it_has_compared_itself(nodes, count, fault):
+def test_a_stand_in_reads_all_sites_until_it_has_run_anti_entropy(nodes, count, fault):
     async def story(sites):
         others = sites.at("z1") + sites.at("z2")
         with backlog():
@@ -39,7 +39,7 @@ def test_a_stand_in_reads_all_sites_until_it_has_compared_itself(nodes, count, f
             await worker.check(*others * 2)
         await asyncio.sleep(25)
         assert await round_trips(sites, others[0]) == 0
-        assert not any(sites.cluster.nodes[name].node.takeover.must_compare() for name in others)
+        assert not any(sites.cluster.nodes[name].node.takeover.needs_anti_entropy() for name in others)
         await worker.check(*others * 2)
 
     across(story, nodes, 3)

@@ -193,8 +193,14 @@ def _partitions(numbers: Sequence[int]) -> str:
 
 def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
     in_layout = {one["node"] for one in nodes if one["in_layout"]}
-    # Other nodes count only if none of the layout answers. ``cluster_refusals`` reports a missing layout.
-    counted_nodes = in_layout & reports.keys() or (in_layout and reports.keys())
+    if not in_layout:
+        # ``cluster_refusals`` reports a missing layout.
+        counted_nodes = set()
+    elif in_layout.isdisjoint(reports):
+        # No node of the layout answers, so the other nodes must tell what is refused.
+        counted_nodes = set(reports)
+    else:
+        counted_nodes = in_layout
     refused = {name: _refused_shares(one) for name, one in reports.items() if name in counted_nodes}
     short = [name for name, shares in refused.items() if any(shares)]
     if short:

@@ -45,7 +45,7 @@ class Contexts:
         if self._batches.is_alone or bucket.is_exact:
             return seal_context(entries, digest, self._key, None, floor)
         # Otherwise a session would take a read for stale once the tombstones that it has seen are purged.
-        purged = self._purges.of_key(bucket, name, digest, entries)
+        purged = self._purges.key_cutoff(bucket, name, digest, entries)
         return seal_context(entries, digest, self._key, self._hint, max(floor, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:

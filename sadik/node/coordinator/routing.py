@@ -214,14 +214,15 @@ class Serving(NamedTuple):
         quorums: The ``local`` quorums of the replicas, and during a move also of the next replicas.
         is_relayed: Broken links keep this node from a quorum of primaries, so commands go as updates do.
         reads: The ``local`` quorums of reads. They include all sites if the usual quorum may lack writes.
-        is_unverified: That is so for a partition that this node serves, until it has run anti-entropy.
+        needs_anti_entropy: This node is a stand-in for one of its own partitions, and reads that from all
+            sites until it has run anti-entropy.
     """
 
     sites: Integers | None
     quorums: list[LocalQuorums]
     is_relayed: Mask
     reads: LocalQuorums
-    is_unverified: bool = False
+    needs_anti_entropy: bool = False
 
 
 class Updaters(NamedTuple):
@@ -255,7 +256,8 @@ class Routes:
         site: The routes of buckets with ``w=local``, on which only the nodes of one site agree. None in a
             cluster with one site.
         responsive: In ``site``, while some node is down or unfit: the nodes that answer reads.
-        is_compared: This node has run anti-entropy with all live nodes since the available ones last changed.
+        has_run_anti_entropy: This node has run anti-entropy with all live replicas since the available nodes
+            last changed.
     """
 
     choice: Choice
@@ -269,7 +271,7 @@ class Routes:
     unreached: int = 0
     site: Routes | None = None
     responsive: frozenset[NodeId] = frozenset()
-    is_compared: bool = False
+    has_run_anti_entropy: bool = False
     _serving: dict[object, Serving] = field(default_factory=dict, compare=False)
     _updaters: dict[object, Updaters] = field(default_factory=dict, compare=False)
     _tables: dict[object, quorum.Table] = field(default_factory=dict, compare=False)
@@ -353,9 +355,8 @@ class Routes:
             return Serving(sites[0], quorums, is_relayed, quorums[0])
         # Anti-entropy vouches only for this node's own replicas, which all of its reads include.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
-        rows = selection.is_substitute(targets, quorums[0], sites[0], rule.ranks) & ~(
-            is_own & self.is_compared
-        )
+        is_current = is_own & self.has_run_anti_entropy
+        rows = selection.is_stand_in(targets, quorums[0], sites[0], rule.ranks) & ~is_current
         reads = selection.all_voters(targets, quorums[0], self.responsive, rows)
         return Serving(sites[0], quorums, is_relayed, reads, bool((rows & is_own).any()))
 
@@ -471,7 +472,7 @@ class Routes:
             view, targets, updaters = self.view, rules[0].targets, None
             also, serving = targets.also, self.serving(bucket)
             writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
-            if writes_back or (serving is not None and serving.is_unverified):
+            if writes_back or (serving is not None and serving.needs_anti_entropy):
                 # Only handlers write back, and only they give every update a read quorum of its own.
                 updaters = np.full(len(targets.primaries), NOBODY, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):

@@ -5,5 +5,5 @@ cdef class Purges:
     cdef object _store, _proofs
     cdef public list retentions
 
-    cpdef of_key(self, Bucket bucket, name, digest, entries)
-    cdef _cutoff(self, Bucket bucket, least)
+    cpdef key_cutoff(self, Bucket bucket, name, digest, entries)
+    cdef _with_common_purges(self, Bucket bucket, cutoff)

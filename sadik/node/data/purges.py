@@ -8,7 +8,8 @@ each of these mechanisms contributes:
     partial proof    the last proof without some absent members, for records outside its census
     horizon          the age limit of tombstones, or the last write of a single node, which purges at once
     eviction         the last tombstone that a cache has removed
-    conversion       the time until which the bucket was strongly consistent, and kept no tombstones
+    conversion       the last change of placement of a bucket that was once strongly consistent, because it
+                     kept no tombstones then
 
 A flush has its own floor. An expired value may vanish at any age, but its reader knows the expiry time
 (``client/contexts.py``).
@@ -47,7 +48,7 @@ class Purges:
         """Return, by bucket, the timestamp below which this node has purged the tombstones of a cache."""
         return dict(sorted([pair for purged in self.retentions for pair in purged().items()]))
 
-    def in_cluster(self, bucket: Bucket, evicted: int) -> int:
+    def cluster_cutoff(self, bucket: Bucket, evicted: int) -> int:
         """Return the cutoff for any key of a bucket on any member.
 
         Args:
@@ -56,24 +57,34 @@ class Purges:
         # A cache purges within seconds, and the nodes that have done so may be gone.
         evicted = STAMP_MAX if bucket.evicts else evicted
         # The horizon of a single node lies in the future.
-        return self._cutoff(bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon))
+        return self._with_common_purges(
+            bucket, max(self._proofs.purged_anywhere, evicted, self._store.horizon)
+        )
 
-    def of_key(self, bucket: Bucket, name: bytes, digest: bytes, entries: versions.Entries) -> int:
-        """Return the cutoff for a key with these entries on this replica, in whole milliseconds."""
+    def key_cutoff(self, bucket: Bucket, name: bytes, digest: bytes, entries: versions.Entries) -> int:
+        """Return the cutoff for a key with these entries on this replica.
+
+        It is rounded up to a whole millisecond. A context carries the cutoff minus one as its floor, whose
+        logical bits are then all 1. That tells a purge from a flush (``causality/context.py``).
+        """
         proofs, census = self._proofs, self._store.census
         # Evictions and earlier partial proofs have removed only whole records.
-        removed = self._store.backdating.evicted if bucket.evicts else 0
+        whole_record_cutoff = self._store.backdating.evicted if bucket.evicts else 0
         for purged in self.retentions:
-            removed = max(removed, purged().get(bucket.name, 0))
-        partial = proofs.purged_here if proofs.purged_with else 0
-        if partial and census is not None and census.has(digest, name):
-            removed, partial = max(removed, census.purged_before), 0
-        if removed and entries:
+            whole_record_cutoff = max(whole_record_cutoff, purged().get(bucket.name, 0))
+        partial_proof_cutoff = proofs.purged_here if proofs.purged_with else 0
+        if partial_proof_cutoff and census is not None and census.has(digest, name):
+            whole_record_cutoff = max(whole_record_cutoff, census.purged_before)
+            partial_proof_cutoff = 0
+        if whole_record_cutoff and entries:
             # The record was created after any such removal, which therefore explains no later version.
-            removed = min(removed, max([timestamp for _, timestamp in entries]) & ~_LOGIC_MASK)
-        return (self._cutoff(bucket, max(partial, removed)) + _LOGIC_MASK) & ~_LOGIC_MASK
+            # This limit is rounded down, so that rounding up below does not pass the newest entry.
+            newest = max([timestamp for _, timestamp in entries])
+            whole_record_cutoff = min(whole_record_cutoff, newest & ~_LOGIC_MASK)
+        cutoff = self._with_common_purges(bucket, max(partial_proof_cutoff, whole_record_cutoff))
+        return (cutoff + _LOGIC_MASK) & ~_LOGIC_MASK
 
-    def _cutoff(self, bucket: Bucket, least: int) -> int:
+    def _with_common_purges(self, bucket: Bucket, cutoff: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
         converted = stamp_of(bucket.stamps, "consistent") if bucket.life else 0
-        return max(least, self._proofs.forgotten.stamp, self._proofs.horizon, converted)
+        return max(cutoff, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

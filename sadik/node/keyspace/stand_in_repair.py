@@ -20,7 +20,7 @@ _RETRIES: Final = Backoff(1000, 15_000)
 
 
 class StandInRepair(BackgroundWorker):
-    """Compares this node with all live replicas after each change of the available nodes, if it stands in."""
+    """Runs anti-entropy with all live replicas after each change of the available nodes, at a stand-in."""
 
     def __init__(self, takeover: Takeover, exchange: Exchanges) -> None:
         super().__init__("stand-in repair")
@@ -33,10 +33,10 @@ class StandInRepair(BackgroundWorker):
             self._changed.clear()
             await asyncio.sleep(_SETTLE_S)
             failures = 0
-            while not self._changed.is_set() and self._takeover.must_compare():
+            while not self._changed.is_set() and self._takeover.needs_anti_entropy():
                 if not await self._exchange.compare_with_live(_ROUND_MS):
                     failures += 1
                     await asyncio.sleep(_RETRIES.after(failures) / 1000)
                 elif not self._changed.is_set():
-                    self._takeover.note_compared()
+                    self._takeover.note_anti_entropy()
             await self._changed.wait()

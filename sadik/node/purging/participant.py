@@ -126,7 +126,7 @@ class ProofParticipant:
         def is_outdated(item: Item) -> bool:
             place, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
-            if versions.stamp_max(stored) >= self.purges.in_cluster(bucket, evicted.get(bucket.name, 0)):
+            if versions.stamp_max(stored) >= self.purges.cluster_cutoff(bucket, evicted.get(bucket.name, 0)):
                 return False
             owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
             return not bucket.is_exact and not damaged.issuperset(owners)

@@ -11,7 +11,7 @@ a policy's ranking. Nodes are numbered as in the view. A table has one row per p
 | Which node coordinates updates? | ``update_coordinators``, ``update_relay`` |
 | Which site serves a bucket that has ``w=local``? | ``serving_primaries`` |
 | Which replies make a ``local`` quorum? | ``local_quorums``, ``joint_quorums`` |
-| Which ``local`` quorums may miss acknowledged writes? | ``is_substitute``, ``all_voters`` |
+| Which ``local`` quorums may miss acknowledged writes? | ``is_stand_in``, ``all_voters`` |
 | Which partitions have too few replicas for a quorum? | ``lacks_quorum`` |
 | Which nodes count for a read of a collection? | ``read_quorum``, ``comparison_quorum`` |
 | Which replica passes writes on within a remote site? | ``by_relay`` |
@@ -318,7 +318,7 @@ def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId]
     )
 
 
-def is_substitute(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
+def is_stand_in(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
     """Return a mask of the partitions whose quorum need not intersect the quorums of their first site."""
     costs = np.array(ranks)[targets.primaries]
     first = np.take_along_axis(targets.primaries, costs.argmin(axis=1)[:, None], axis=1)[:, 0]

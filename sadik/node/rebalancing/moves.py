@@ -238,18 +238,27 @@ class MoveService(BackgroundWorker):
         return ""
 
     def _may_miss_write(
-        self, layout: Layout, change: CopiesChange, receiver: NodeId, *replicas: list[NodeId]
+        self,
+        layout: Layout,
+        change: CopiesChange,
+        receiver: NodeId,
+        unknown: list[NodeId],
+        old: list[NodeId],
+        new: list[NodeId],
     ) -> bool:
         """Return True if a new replica may lack an acknowledged write of some bucket.
 
         Args:
-            replicas: The old replicas that it has not synced with, all old ones, and all new ones.
+            unknown: The old replicas that ``receiver`` has not synced with.
+            old, new: All replicas of the partition before and after the change.
         """
         kinds = [kind for kind in self._buckets.kinds() if kind.n == change.copies] or [BucketProperties()]
-        sites = [[layout.zones[node] for node in nodes] for nodes in replicas]
+        zones = layout.zones
+        unknown_sites = [zones[node] for node in unknown]
+        old_sites, new_sites = [zones[node] for node in old], [zones[node] for node in new]
+        quorums = [quorum_sizes_of(kind, None, len(old)) for kind in kinds]
         return any(
-            _may_hide_write(quorum_sizes_of(kind, None, len(sites[1])), layout.zones[receiver], *sites)
-            for kind in kinds
+            _may_hide_write(sizes, zones[receiver], unknown_sites, old_sites, new_sites) for sizes in quorums
         )
 
     def is_over(self) -> bool:

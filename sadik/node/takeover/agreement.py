@@ -89,7 +89,7 @@ class Agreement:
         return Change.NONE if only_passes_over else Change.DRAIN
 
     def _find_rivals(self, before: Terms) -> None:
-        """Apply the fifth rule."""
+        """Detect a node that has returned concurrently with this one. All keys then wait for ``confirm``."""
         terms, me = self.terms, self._me
         if before.is_passed_over(me) and not terms.is_passed_over(me):
             self._unaware = {node for node in before.epochs if node != me and before.is_passed_over(node)}
@@ -102,7 +102,7 @@ class Agreement:
 
     @property
     def awaits_layout(self) -> bool:
-        """True while the fourth rule holds this node's updates back."""
+        """True while this node is demoted and a linked node has another layout. It then begins no updates."""
         terms = self.terms
         return terms.is_passed_over(self._me) and any(
             view.terms.layout != terms.layout for view in self.told.values()

@@ -199,14 +199,14 @@ class Takeover:
         # The routes must not change while a batch is being sent.
         self._loop.call_soon(self._update)
 
-    def must_compare(self) -> bool:
+    def needs_anti_entropy(self) -> bool:
         """Return True if this node stands in for unavailable replicas, and has not run anti-entropy since."""
         routes = self._batches.routes
         servings = (routes.serving(self._buckets.get(name)) for name in self._modes.by_name)
-        return any(serving and serving.is_unverified for serving in servings)
+        return any(serving and serving.needs_anti_entropy for serving in servings)
 
-    def note_compared(self) -> None:
-        self.stand_ins.is_compared = True
+    def note_anti_entropy(self) -> None:
+        self.stand_ins.has_run_anti_entropy = True
         self._update()
 
     def ready_to_return(self) -> set[NodeId]:
@@ -240,8 +240,11 @@ class Takeover:
 
     def on_refill(self, *, is_under_way: bool) -> None:
         """This node has lost its data, or has all of it again."""
-        if is_under_way == (self._fitness.refill is Refill.NONE):
-            self._fitness.refill = Refill.ALL if is_under_way else Refill.NONE
+        if not is_under_way:
+            self._fitness.refill = Refill.NONE
+        elif self._fitness.refill is Refill.NONE:
+            # Otherwise ``before_drop`` has already noted which data is lost.
+            self._fitness.refill = Refill.ALL
         self._update()
 
     def before_drop(self, caches: Collection[bytes]) -> None:
@@ -551,7 +554,7 @@ class Takeover:
             len({*map(node_of, unreached)}),
             site,
             responsive=frozenset([self._me, *now.reached] if has_outage else ()),
-            is_compared=is_site and self.stand_ins.is_compared,
+            has_run_anti_entropy=is_site and self.stand_ins.has_run_anti_entropy,
         )
 
     def retry_held(self) -> None:

@@ -41,7 +41,7 @@ class StandIns:
         marks: This node's own marks.
         unmarked: By bucket, the primaries that the next write will mark.
         bypassed: By bucket, the stale nodes that this node's routes avoid.
-        is_compared: ``Routes.is_compared``.
+        has_run_anti_entropy: ``Routes.has_run_anti_entropy``.
         on_change: Called when the available nodes, the layout or the buckets' modes have changed.
     """
 
@@ -61,7 +61,7 @@ class StandIns:
         self._me, self._buckets, self._told, self._store = me, buckets, told, store
         self._routed_by: tuple[Choice, Marks, bool] | None = None
         self._availability: object = None
-        self.is_compared = False
+        self.has_run_anti_entropy = False
         self.on_change: Listeners[[]] = Listeners()
 
     @property
@@ -99,7 +99,7 @@ class StandIns:
         view, unlinked = choice.view, choice.missing | choice.topology.indirect
         availability = view.layout.mark, view.up, unlinked, choice.unfit, choice.modes
         if availability != self._availability:
-            self._availability, self.is_compared = availability, False
+            self._availability, self.has_run_anti_entropy = availability, False
             self.on_change()
         is_on = self.is_enabled and not self._has_old_peer
         if (choice, self.marks, is_on) == self._routed_by:

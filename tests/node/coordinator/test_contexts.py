@@ -61,14 +61,14 @@ def test_an_eviction_explains_no_version_that_is_newer_than_the_record():
     purges = Purges(node.store, ProofRecord({}, Mock(), is_founder=True))
     purges.retentions.append({BUCKET: stamp_at(50) + 1}.copy)
     bucket, other = node.store.bucket(BUCKET), node.store.bucket(b"other")
-    assert purges.of_key(bucket, b"", b"", []) == stamp_at(51)
-    assert purges.of_key(bucket, b"", b"", [(1, stamp_at(10)), (2, stamp_at(30) + 5)]) == stamp_at(30)
-    assert purges.of_key(bucket, b"", b"", [(1, stamp_at(70))]) == stamp_at(51)
+    assert purges.key_cutoff(bucket, b"", b"", []) == stamp_at(51)
+    assert purges.key_cutoff(bucket, b"", b"", [(1, stamp_at(10)), (2, stamp_at(30) + 5)]) == stamp_at(30)
+    assert purges.key_cutoff(bucket, b"", b"", [(1, stamp_at(70))]) == stamp_at(51)
     # A node that has joined later knows only the stamp of all caches.
     node.store.backdating.evicted = stamp_at(60)
-    assert purges.of_key(other, b"", b"", []) == 0
+    assert purges.key_cutoff(other, b"", b"", []) == 0
     other.evicts = True
-    assert purges.of_key(other, b"", b"", []) == stamp_at(60)
+    assert purges.key_cutoff(other, b"", b"", []) == stamp_at(60)
 
 
 def test_a_context_does_not_outlive_a_conversion_that_has_rewritten_the_values():

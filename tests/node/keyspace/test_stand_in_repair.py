@@ -1,4 +1,4 @@
-"""A stand-in counts as compared only after a round of anti-entropy during which no node came or went."""
+"""A stand-in counts as current only after a round of anti-entropy during which no node came or went."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ class Node:
     """Stands for takeover and anti-entropy. Each round takes a second, and ends as the script says."""
 
     def __init__(self, script):
-        self.stand_ins, self.on_change, self.script, self.is_compared = self, Listeners(), script, True
+        self.stand_ins, self.on_change, self.script = self, Listeners(), script
+        self.has_run_anti_entropy = True
 
-    def must_compare(self):
-        return not self.is_compared
+    def needs_anti_entropy(self):
+        return not self.has_run_anti_entropy
 
-    def note_compared(self):
-        self.is_compared = True
+    def note_anti_entropy(self):
+        self.has_run_anti_entropy = True
 
     async def compare_with_live(self, timeout_ms):
         await pass_ms(1000)
@@ -36,10 +37,10 @@ async def test_rounds_are_repeated_until_one_succeeds_without_a_change(mishaps):
     worker.start()
     for left in (len(mishaps) + 1, 0):
         await pass_ms(5000)
-        node.is_compared = False
+        node.has_run_anti_entropy = False
         node.on_change()
         await pass_ms(1900 + 1500 * len(mishaps))
-        assert not node.is_compared
+        assert not node.has_run_anti_entropy
         await pass_ms(30_000)
-        assert (node.is_compared, len(node.script)) == (True, left)
+        assert (node.has_run_anti_entropy, len(node.script)) == (True, left)
     await worker.stop()

@@ -108,15 +108,17 @@ def test_a_quorum_is_a_majority_of_the_group_or_else_has_the_nearest_substitutes
 def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_compared_itself(seed):
     rng = random.Random(seed)
     for _ in range(100):
-        me, copies, is_compared = rng.choice(NAMES), draw_copies(rng), rng.random() < 0.5
+        me, copies, has_run_anti_entropy = rng.choice(NAMES), draw_copies(rng), rng.random() < 0.5
         home, w = rng.choice([None, copies[0], copies[-3]]), rng.choice(["local"] * 4 + [2])
         bucket = Bucket(b"0", 1, 0, BucketProperties(n=copies, r="local", w=w, home=home), True, None)
         up, order = {me, *rng.sample(NAMES, rng.randint(4, 10))}, draw_order(rng, me[0])
         view, modes = View(1, LAYOUT, me, up, order), {b"0": mode} if (mode := mode_of(bucket)) else {}
         responsive = frozenset({me, *rng.sample(sorted(up), len(up) - 1)})
         choice = Choice(view, modes=modes, nearest=order)
-        serving = Routes(choice, responsive=responsive, is_compared=is_compared).serving(bucket)
-        usual, is_unverified = serving.quorums[0], False
+        serving = Routes(choice, responsive=responsive, has_run_anti_entropy=has_run_anti_entropy).serving(
+            bucket
+        )
+        usual, needs_anti_entropy = serving.quorums[0], False
         for partition, row in enumerate(view.targets(copies).primaries):
             primaries = [NAMES[number] for number in row]
             ranked = sorted(
@@ -124,17 +126,17 @@ def test_a_site_that_serves_in_place_of_another_reads_all_sites_until_it_has_com
             )
             site = next((name[0] for name in ranked if name in up), None)
             is_own = me in primaries and site == me[0]
-            is_substitute = w == "local" and (site != ranked[0][0] or usual.is_sloppy[partition])
-            is_substitute &= not (is_own and is_compared)
-            is_unverified |= is_substitute and is_own
+            is_stand_in = w == "local" and (site != ranked[0][0] or usual.is_sloppy[partition])
+            is_stand_in &= not (is_own and has_run_anti_entropy)
+            needs_anti_entropy |= is_stand_in and is_own
             voters, need = responsive.intersection(primaries), usual.needs[partition]
-            is_wide = is_substitute and len(voters) >= need
+            is_wide = is_stand_in and len(voters) >= need
             expected = (voters, len(voters)) if is_wide else (names_in(row, usual.voters[partition]), need)
             assert (
                 names_in(row, serving.reads.voters[partition]),
                 serving.reads.needs[partition],
             ) == expected
-        assert serving.is_unverified == is_unverified
+        assert serving.needs_anti_entropy == needs_anti_entropy
 
 
 @SEEDS

@@ -104,10 +104,10 @@ def test_a_write_marks_the_skipped_primaries_of_its_own_bucket():
 def test_a_change_of_the_available_nodes_voids_a_comparison(change, is_voided):
     stand_ins, choice, calls = Node("b1").stand_ins, Choice(situation("b1").view, modes=MODES), []
     stand_ins.note_routes(choice)
-    stand_ins.is_compared = True
-    stand_ins.on_change.subscribe(lambda: calls.append(stand_ins.is_compared))
+    stand_ins.has_run_anti_entropy = True
+    stand_ins.on_change.subscribe(lambda: calls.append(stand_ins.has_run_anti_entropy))
     stand_ins.note_routes(choice._replace(**change))
-    assert (calls, stand_ins.is_compared) == ([False] * is_voided, not is_voided)
+    assert (calls, stand_ins.has_run_anti_entropy) == ([False] * is_voided, not is_voided)
 
 
 def test_a_node_copies_the_marks_of_its_peers_on_the_nodes_that_it_skips_too():
