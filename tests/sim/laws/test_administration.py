@@ -211,3 +211,13 @@ def test_a_healthy_cluster_acknowledges_the_changes_and_breaks_no_law():
     assert (verdict.violations, verdict.counts["checked metadata"] > 20) == ([], True)
     for request in ("PATCH /v1/buckets", "'add'", "'set'", "SADIK.BUCKET SET", "CONFIG SET notify"):
         assert any(request in line and "(done:" in line for line in story), request
+
+
+@in_virtual_time
+async def test_a_restore_may_set_a_property_that_nobody_has_changed(monkeypatch):
+    metadata, workload = Metadata(monkeypatch), workload_of("administration")
+    workload.rng.choices = lambda *_: ["restore"]
+    await workload._change_bucket(workload.auditor)
+    await workload.finish()
+    workload.check()
+    assert (metadata.bucket, violated(workload.trial)) == ({"ttl_ms": 1}, set())

@@ -187,3 +187,14 @@ def test_a_single_node_gives_the_result_of_each_example(monkeypatch):
     assert verdict.violations + verdict.counted == []
     assert verdict.counts["requests refused"] + verdict.counts["requests unknown"] == 0
     assert verdict.counts["checked reads"] > 2 * len(python_examples.PYTHON_EXAMPLES)
+
+
+@in_virtual_time
+async def test_concurrent_calls_open_the_client_once_and_the_workload_closes_it():
+    workload = workload_of("python counters")
+    python = workload.python_client()
+    python.library = AsyncMock()
+    await asyncio.gather(*(python.run(python.begin(), AsyncMock()) for _ in range(3)))
+    workload.close()
+    await asyncio.sleep(0)
+    assert (python.library.open.await_count, python.library.close.await_count) == (1, 1)
