@@ -53,8 +53,9 @@ class MetadataHistory:
         Args:
             is_final: The cluster has recovered, so even the changes made during faults must have spread.
         """
+        begun = [change for change in self._changes if change.call.start_ms <= read.end_ms]
         for field, value in values.items():
-            changes = [change for change in self._changes if field in change.values]
+            changes = [change for change in begun if field in change.values]
             required = [change for change in changes if self._must_show(change, read, is_final=is_final)]
             explanation = "which nobody has set"
             for source in [change for change in changes if change.values[field] == value]:

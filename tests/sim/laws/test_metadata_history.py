@@ -40,6 +40,8 @@ def violations(story, *, troubled=(), **options):
         ("set? 0 a, set 10 b, read 20 a", False),
         ("set 0 a, set 10 b, set 20 a, read 30 a", False),
         ("set 15 a, read 10-15 a", False),
+        ("set 16 a, read 10-15 a", True),
+        ("set 0 a, set 20 default, read 10 default", True),
         ("set 0 a, new 10 b, read 20 a", True),
         ("new 0 a, set 10 b, read 20 a", True),
         ("new? 0 n, set 5 a, set 20 b, read 30 a", False),
