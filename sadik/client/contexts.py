@@ -42,10 +42,12 @@ class SeenValue(NamedTuple):
     Attributes:
         written_ms: The write time, which identifies the value.
         expires_ms: The expiry time; infinite without a TTL, or DEFAULT_TTL.
+        entries: Those of the reply that has shown the value. One of them covers it.
     """
 
     written_ms: int
     expires_ms: float
+    entries: Mapping[int, int]
 
 
 class Seen(NamedTuple):
@@ -111,8 +113,11 @@ class Contexts:
         """Keep the context of a write, and add ``written`` to what the session has seen."""
         known = self.seen(key)
         # The write has replaced all values, except those under entries that its context lacks.
-        last_missing_ms = _last_missing_ms(written, known)
-        values = tuple([value for value in known.values if value.written_ms <= last_missing_ms])
+        values = tuple(
+            value
+            for value in known.values
+            if value.written_ms <= _last_missing_ms(written, Seen(value.entries))
+        )
         self._keep(key, context, _merged(Seen(known.entries, known.floor, values, known.has_ttl), written))
 
     def replace(self, key: bytes, seen: Seen, context: bytes) -> None:
@@ -228,8 +233,9 @@ def _merged(before: Seen, new: Seen) -> Seen:
 
 def seen_in(reply: Reply) -> Seen:
     """The writes that a read shows."""
-    values = [SeenValue(one.stamp_ms, one.expires_at_ms or math.inf) for one in reply.siblings]
-    return _with_values(seen_by(reply.context), values)
+    seen = seen_by(reply.context)
+    values = [SeenValue(one.stamp_ms, one.expires_at_ms or math.inf, seen.entries) for one in reply.siblings]
+    return _with_values(seen, values)
 
 
 def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
@@ -240,9 +246,10 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
     # The reply has only a context, whose newest entry is taken for the write.
     timestamp, actor = max([(timestamp, actor) for actor, timestamp in seen.entries.items()])
     written_ms = stamp_ms(timestamp)
+    expires_ms = DEFAULT_TTL if _is_ephemeral(actor) else math.inf
     if ttl_ms is not None:
-        return _with_values(seen, [SeenValue(written_ms, written_ms + ttl_ms)])
-    return _with_values(seen, [SeenValue(written_ms, DEFAULT_TTL if _is_ephemeral(actor) else math.inf)])
+        expires_ms = written_ms + ttl_ms
+    return _with_values(seen, [SeenValue(written_ms, expires_ms, seen.entries)])
 
 
 def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:

@@ -206,3 +206,12 @@ def test_a_write_keeps_the_values_that_its_context_does_not_cover():
     contexts.on_read(KEY, reply({A: 10}, (10, 90)), NOTHING)
     contexts.on_write(KEY, seen_after(context, is_delete=False, ttl_ms=500), context)
     assert stale_until_ms(reply({B: 20}, (20, 520)), contexts.seen(KEY), 0) == 90
+
+
+def test_a_delete_removes_a_value_although_its_context_lacks_an_expired_sibling():
+    contexts, deleted = Contexts(10), reply({A: 10, B: 30}).context
+    stale = reply({A: 20}, (10, None), (20, 25))
+    contexts.on_read(KEY, stale, NOTHING)
+    contexts.on_read(KEY, reply({A: 10}, (10, None)), contexts.seen(KEY))
+    contexts.on_write(KEY, seen_after(deleted, is_delete=True, ttl_ms=None), deleted)
+    assert stale_until_ms(reply({A: 20}, (10, None)), contexts.seen(KEY), 0) == inf
