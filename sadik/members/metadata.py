@@ -26,17 +26,17 @@ from msgspec.structs import replace
 from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import STAMP_LOGIC_BITS
 
-_STAMP_MAX: Final = (1 << 64) - 1
-_STAMPS_PER_MS: Final = 1 << STAMP_LOGIC_BITS
+_TIMESTAMP_MAX: Final = (1 << 64) - 1
+_TIMESTAMPS_PER_MS: Final = 1 << STAMP_LOGIC_BITS
 _FEW: Final = msgspec.Meta(max_length=64)
 _FieldName: TypeAlias = Annotated[str, _FEW]
 
 
-class FieldStamps(Packed, frozen=True, omit_defaults=True):
+class FieldTimestamps(Packed, frozen=True, omit_defaults=True):
     """The timestamps of a record's fields.
 
     Attributes:
-        base: The timestamp of the fields that are not in ``changed``. It is 0 if nobody has set them.
+        base: The timestamp of the fields that are not in ``changed``. It is 0 if they were never set.
         incarnation: The timestamp of the removal or creation that began this incarnation; 0 if none is known.
             It is at most ``base``.
         changed: The other timestamps, by field.
@@ -49,33 +49,37 @@ class FieldStamps(Packed, frozen=True, omit_defaults=True):
     overruled: Annotated[tuple[_FieldName, ...], _FEW] = ()
 
     @classmethod
-    def whole(cls, stamp: int, *, begins_incarnation: bool) -> FieldStamps:
+    def whole(cls, timestamp: int, *, begins_incarnation: bool) -> FieldTimestamps:
         """Return the timestamps of a record whose fields were all written at once."""
-        return cls(stamp, stamp if begins_incarnation else 0)
+        return cls(timestamp, timestamp if begins_incarnation else 0)
 
     def of(self, field: str) -> int:
         return self.changed.get(field, self.base)
 
-    def with_change(self, fields: Iterable[str], stamp: int) -> FieldStamps:
+    def with_change(self, fields: Iterable[str], timestamp: int) -> FieldTimestamps:
         """Return the timestamps after a change of some fields.
 
         Args:
-            stamp: It is raised above each field's previous one. With 0, any concurrent change wins.
+            timestamp: It is raised above each field's previous one. With 0, any concurrent change wins.
         """
-        stamps = {field: max(stamp, self.of(field) + 1) for field in fields}
-        overruled = tuple(field for field in self.overruled if field not in stamps)
-        return replace(self, changed=dict(sorted((self.changed | stamps).items())), overruled=overruled)
+        timestamps = {field: max(timestamp, self.of(field) + 1) for field in fields}
+        overruled = tuple(field for field in self.overruled if field not in timestamps)
+        return replace(self, changed=dict(sorted((self.changed | timestamps).items())), overruled=overruled)
 
-    def with_overruled(self, fields: Iterable[str]) -> FieldStamps:
+    def with_overruled(self, fields: Iterable[str]) -> FieldTimestamps:
         return replace(self, overruled=tuple(sorted({*self.overruled, *fields})))
 
 
-NEVER_SET: Final = FieldStamps()
+NEVER_SET: Final = FieldTimestamps()
 
 
-def stamps_or_whole(stamps: FieldStamps | None, stamp: int, *, is_removed: bool) -> FieldStamps:
-    """Return a record's field timestamps. An earlier version stores and sends only the record's ``stamp``."""
-    return FieldStamps.whole(stamp, begins_incarnation=is_removed) if stamps is None else stamps
+def timestamps_or_whole(
+    timestamps: FieldTimestamps | None, timestamp: int, *, is_removed: bool
+) -> FieldTimestamps:
+    """Return a record's field timestamps. Earlier versions have only that of the whole record."""
+    return (
+        FieldTimestamps.whole(timestamp, begins_incarnation=is_removed) if timestamps is None else timestamps
+    )
 
 
 class RecordVersion(NamedTuple):
@@ -83,14 +87,14 @@ class RecordVersion(NamedTuple):
 
     Attributes:
         rank: The order in which older versions of Sadik choose between two whole records.
-        stamp: The timestamp of the whole record. No field has a greater one.
+        timestamp: The timestamp of the whole record. No field has a greater one.
         values: The value of each field.
         epochs: For a field whose change moves data, a number of such changes. It outranks all timestamps.
     """
 
     rank: tuple[object, ...]
-    stamp: int
-    stamps: FieldStamps
+    timestamp: int
+    timestamps: FieldTimestamps
     values: Mapping[str, Any]
     epochs: Mapping[str, tuple[int, ...]] = {}
 
@@ -101,32 +105,36 @@ Resolver: TypeAlias = Callable[[dict[str, Any]], Iterable[str]]
 
 def merge_versions(
     ours: RecordVersion, theirs: RecordVersion, resolve: Resolver
-) -> tuple[int, FieldStamps, dict[str, Any]]:
-    """Merge two versions field by field. Returns the result's ``stamp``, ``stamps`` and ``values``."""
+) -> tuple[int, FieldTimestamps, dict[str, Any]]:
+    """Merge two versions field by field. Returns the record's timestamp, its fields', and their values."""
     sides = ours, theirs
-    base = max(side.stamps.base for side in sides)
-    incarnation = max(side.stamps.incarnation for side in sides)
+    base = max(side.timestamps.base for side in sides)
+    incarnation = max(side.timestamps.incarnation for side in sides)
 
     def precedence(side: RecordVersion, field: str) -> tuple[object, ...]:
         """Order by epoch, then by incarnation, then by timestamp. The rest only breaks ties."""
-        is_current, is_overruled = side.stamps.base >= incarnation, field in side.stamps.overruled
-        epoch, stamp = side.epochs.get(field, ()), side.stamps.of(field)
-        return epoch, is_current, stamp, is_overruled, repr(side.values[field])
+        is_current, is_overruled = side.timestamps.base >= incarnation, field in side.timestamps.overruled
+        epoch, timestamp = side.epochs.get(field, ()), side.timestamps.of(field)
+        return epoch, is_current, timestamp, is_overruled, repr(side.values[field])
 
     winners = {
         field: theirs if precedence(theirs, field) > precedence(ours, field) else ours
         for field in sorted(ours.values)
     }
     values = {field: side.values[field] for field, side in winners.items()}
-    changed = {field: stamp for field, side in winners.items() if (stamp := side.stamps.of(field)) != base}
-    overruled = [field for field, side in winners.items() if field in side.stamps.overruled]
-    stamps = FieldStamps(base, incarnation, changed).with_overruled([*overruled, *resolve(values)])
+    changed = {
+        field: timestamp
+        for field, side in winners.items()
+        if (timestamp := side.timestamps.of(field)) != base
+    }
+    overruled = [field for field, side in winners.items() if field in side.timestamps.overruled]
+    timestamps = FieldTimestamps(base, incarnation, changed).with_overruled([*overruled, *resolve(values)])
 
     # A result that one side already has keeps its timestamp, so that gossip comes to an end.
     top_rank = max(side.rank for side in sides)
     for side in sides:
-        if (side.rank, side.stamps, side.values) == (top_rank, stamps, values):
-            return side.stamp, stamps, values
+        if (side.rank, side.timestamps, side.values) == (top_rank, timestamps, values):
+            return side.timestamp, timestamps, values
     # Different results must get different timestamps, or gossip would take them for equal.
-    step = 1 + zlib.crc32(repr((stamps, values)).encode()) % _STAMPS_PER_MS
-    return min(max(ours.stamp, theirs.stamp) + step, _STAMP_MAX), stamps, values
+    step = 1 + zlib.crc32(repr((timestamps, values)).encode()) % _TIMESTAMPS_PER_MS
+    return min(max(ours.timestamp, theirs.timestamp) + step, _TIMESTAMP_MAX), timestamps, values

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from sadik.features.access import users
 from sadik.members.membership import Membership
-from sadik.members.metadata import FieldStamps
+from sadik.members.metadata import FieldTimestamps
 from sadik.node.buckets import merging
 from sadik.node.keyspace import property_changes
 from tests.mutants.mutant import mutant, replaced
@@ -17,9 +17,11 @@ from tests.mutants.mutant import mutant, replaced
 
 @mutant("metadata", claims=("test_both_sides_of_a_network_partition_keep_their_changes",))
 def the_newest_whole_bucket_record_wins() -> Iterator[None]:
-    """A change of one property stamps all of them, so a stale node undoes changes that it has missed."""
-    merge = merging.merged_facts
-    with replaced(merging, "merged_facts", lambda ours, theirs: merge(ours, replace(theirs, stamps=None))):
+    """A change of one property timestamps all of them, so a stale node undoes changes that it has missed."""
+    merge = merging.merged_attributes
+    with replaced(
+        merging, "merged_attributes", lambda ours, theirs: merge(ours, replace(theirs, timestamps=None))
+    ):
         yield
 
 
@@ -28,7 +30,7 @@ def the_newest_whole_user_record_wins() -> Iterator[None]:
     """A change of a user at a stale node outranks the user's removal."""
     merge = users.UserRegistry._merged
     with replaced(
-        users.UserRegistry, "_merged", lambda self, record: merge(self, replace(record, stamps=None))
+        users.UserRegistry, "_merged", lambda self, record: merge(self, replace(record, timestamps=None))
     ):
         yield
 
@@ -36,7 +38,9 @@ def the_newest_whole_user_record_wins() -> Iterator[None]:
 @mutant("metadata", claims=("test_a_removed_bucket_stays_removed_after_a_change_at_a_cut_off_node",))
 def a_removal_begins_no_incarnation() -> Iterator[None]:
     """A later change at a node that has missed a bucket's removal applies to the next bucket of that name."""
-    with replaced(FieldStamps, "whole", staticmethod(lambda stamp, begins_incarnation: FieldStamps(stamp))):
+    with replaced(
+        FieldTimestamps, "whole", staticmethod(lambda stamp, begins_incarnation: FieldTimestamps(stamp))
+    ):
         yield
 
 
@@ -50,7 +54,7 @@ def a_change_spreads_only_by_gossip() -> Iterator[None]:
 @mutant("metadata", claims=("test_a_restored_property_loses_to_any_change",))
 def a_restore_takes_a_default_for_never_set() -> Iterator[None]:
     """A restore switches eviction on again, although an operator has switched it off since the backup."""
-    with replaced(property_changes, "stamp_of", lambda stamps, name: 0):
+    with replaced(property_changes, "timestamp_of", lambda timestamps, name: 0):
         yield
 
 

@@ -136,11 +136,11 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
 
 def conflict_findings(node: FullNode) -> Findings:
     """Warn of buckets and users with fields that were reset, because changes conflicted."""
-    buckets = [bucket for bucket in node.buckets.by_name.values() if bucket.stamps.overruled]
+    buckets = [bucket for bucket in node.buckets.by_name.values() if bucket.timestamps.overruled]
     for bucket in buckets[:NAMED_MAX]:
         yield (
             "warning",
-            f"Bucket {shown(bucket.name)} has lost its value of {', '.join(bucket.stamps.overruled)}, "
+            f"Bucket {shown(bucket.name)} has lost its value of {', '.join(bucket.timestamps.overruled)}, "
             "which conflicted with another change of its properties",
             "Set it again with `sadik bucket set`. To accept the default, set that",
         )

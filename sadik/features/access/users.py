@@ -18,7 +18,7 @@ from sadik.decoding import DECODE_ERRORS
 from sadik.env.listeners import Listeners
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.features.access.rights import Level, User
-from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions, stamps_or_whole
+from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets.properties import check_limit
@@ -59,19 +59,19 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
         return User(self.name, [(pattern, level) for patterns, level in grants for pattern in patterns])
 
 
-class _StampedAccount(Account, frozen=True, array_like=True):
-    """A record on disk and in gossip. Versions before 0.7.0 neither store nor send ``stamps``."""
+class _AccountRecord(Account, frozen=True, array_like=True):
+    """A record on disk and in gossip. Versions before 0.7.0 neither store nor send ``timestamps``."""
 
-    stamps: FieldStamps | None = None
+    timestamps: FieldTimestamps | None = None
 
     def account(self) -> Account:
         return Account(*astuple(self)[:-1])
 
-    def field_stamps(self) -> FieldStamps:
-        return stamps_or_whole(self.stamps, self.stamp, is_removed=self.removed)
+    def field_timestamps(self) -> FieldTimestamps:
+        return timestamps_or_whole(self.timestamps, self.stamp, is_removed=self.removed)
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(list[_StampedAccount])
+_DECODER: Final = msgspec.msgpack.Decoder(list[_AccountRecord])
 _LIMITS: Final = ("requests_per_second", "bytes_max")
 _FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in ("name", "stamp"))
 
@@ -101,7 +101,7 @@ def decode_accounts(data: bytes) -> list[Account]:
     return [record.account() for record in _decode_records(data)]
 
 
-def _decode_records(data: bytes) -> list[_StampedAccount]:
+def _decode_records(data: bytes) -> list[_AccountRecord]:
     try:
         accounts = _DECODER.decode(data)
         for account in accounts:
@@ -125,16 +125,16 @@ class UserRegistry:
         self.summary = TableSummary()
         self._engine = engine
         self._accounts: dict[str, Account] = {}
-        self._stamps: dict[str, FieldStamps] = {}
+        self._timestamps: dict[str, FieldTimestamps] = {}
         self._users: dict[str, User] = {}
         self._tokens: dict[bytes, str] = {}
         self._export = b""
         for name, value in engine.system_items():
             if name.startswith(_PREFIX):
                 with reading(self.name):
-                    record = msgspec.msgpack.decode(value, type=_StampedAccount)
+                    record = msgspec.msgpack.decode(value, type=_AccountRecord)
                     check_account(record)
-                self._stamps[record.name] = record.field_stamps()
+                self._timestamps[record.name] = record.field_timestamps()
                 self._keep(record.account())
 
     def account(self, name: str) -> Account | None:
@@ -160,7 +160,11 @@ class UserRegistry:
 
     def overruled(self) -> dict[str, tuple[str, ...]]:
         """Return the permissions that a merge has reset, by user."""
-        return {name: stamps.overruled for name, stamps in self._stamps.items() if stamps.overruled}
+        return {
+            name: timestamps.overruled
+            for name, timestamps in self._timestamps.items()
+            if timestamps.overruled
+        }
 
     def put(self, account: Account) -> int:
         """Add, replace or remove a user, and so begin a new incarnation. Returns the engine's ticket.
@@ -178,13 +182,13 @@ class UserRegistry:
         check_account(account)
         if known is None and len(self._accounts) >= USERS_MAX:
             raise LimitReached(f"there are {USERS_MAX} users, with those removed; no more can be added")
-        return self._store(account, FieldStamps.whole(account.stamp, begins_incarnation=True))
+        return self._store(account, FieldTimestamps.whole(account.stamp, begins_incarnation=True))
 
-    def change(self, known: Account, stamp: int, changes: Mapping[str, Any]) -> int:
+    def change(self, known: Account, timestamp: int, changes: Mapping[str, Any]) -> int:
         """Change some fields of a user's current record. Otherwise like ``put``."""
-        account = replace(known, stamp=max(stamp, known.stamp + 1), **changes)
+        account = replace(known, stamp=max(timestamp, known.stamp + 1), **changes)
         check_account(account)
-        return self._store(account, self._stamps[account.name].with_change(changes, account.stamp))
+        return self._store(account, self._timestamps[account.name].with_change(changes, account.stamp))
 
     # Exchange with other nodes.
 
@@ -197,7 +201,7 @@ class UserRegistry:
         return self._export
 
     def _encode(self, names: Iterable[str]) -> bytes:
-        rows = [(*astuple(self._accounts[name]), self._stamps[name]) for name in sorted(names)]
+        rows = [(*astuple(self._accounts[name]), self._timestamps[name]) for name in sorted(names)]
         return msgspec.msgpack.encode(rows)
 
     def merge(self, data: bytes) -> bool:
@@ -214,26 +218,28 @@ class UserRegistry:
         changed = False
         for record in records:
             merged = self._merged(record)
-            if merged != (self._accounts.get(record.name), self._stamps.get(record.name)):
+            if merged != (self._accounts.get(record.name), self._timestamps.get(record.name)):
                 self._store(*merged)
                 changed = True
         return changed
 
-    def _merged(self, record: _StampedAccount) -> tuple[Account, FieldStamps]:
+    def _merged(self, record: _AccountRecord) -> tuple[Account, FieldTimestamps]:
         """Merge another node's record with the local one."""
-        theirs = record.account(), record.field_stamps()
+        theirs = record.account(), record.field_timestamps()
         if record.name not in self._accounts:
             return theirs
-        ours = self._accounts[record.name], self._stamps[record.name]
-        if record.stamps is None:
+        ours = self._accounts[record.name], self._timestamps[record.name]
+        if record.timestamps is None:
             return theirs if _rank(theirs[0]) > _rank(ours[0]) else ours
-        stamp, stamps, values = merge_versions(_version_of(*ours), _version_of(*theirs), _limit_grants)
-        return Account(record.name, stamp, **values), stamps
+        timestamp, timestamps, values = merge_versions(
+            _version_of(*ours), _version_of(*theirs), _limit_grants
+        )
+        return Account(record.name, timestamp, **values), timestamps
 
-    def _store(self, account: Account, stamps: FieldStamps) -> int:
-        encoded = msgspec.msgpack.encode((*astuple(account), stamps))
+    def _store(self, account: Account, timestamps: FieldTimestamps) -> int:
+        encoded = msgspec.msgpack.encode((*astuple(account), timestamps))
         ticket = self._engine.system_put(_PREFIX + account.name.encode(), encoded)
-        self._stamps[account.name] = stamps
+        self._timestamps[account.name] = timestamps
         self._keep(account)
         self.on_change(account.name)
         return ticket
@@ -263,9 +269,9 @@ def _rank(account: Account) -> tuple[int, bytes]:
     return account.stamp, msgspec.msgpack.encode(_row(account))
 
 
-def _version_of(account: Account, stamps: FieldStamps) -> RecordVersion:
+def _version_of(account: Account, timestamps: FieldTimestamps) -> RecordVersion:
     values = {name: getattr(account, name) for name in _FIELDS}
-    return RecordVersion(_rank(account), account.stamp, stamps, values)
+    return RecordVersion(_rank(account), account.stamp, timestamps, values)
 
 
 def _limit_grants(values: dict[str, Any]) -> list[str]:

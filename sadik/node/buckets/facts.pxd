@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 
 @cython.final
 cdef class Bucket:
-    cdef public object name, prefix, rule, hasher, space, floor, stamp, stamps, resized, life, conversion, staged, generation
+    cdef public object name, prefix, rule, hasher, space, floor, stamp, timestamps, resized, life, conversion, staged, generation
     cdef public uint64_t newest, hits, misses
     cdef public bint stored, is_exact, is_removed, is_held, is_paused, is_undecided, is_braked, is_sealed
     cdef object _properties

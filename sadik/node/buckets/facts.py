@@ -17,7 +17,7 @@ from sadik.errors import InvalidRequest
 from sadik.ids import NodeId
 from sadik.kernels import digest
 from sadik.kernels.buffers import Hasher
-from sadik.members.metadata import NEVER_SET, FieldStamps
+from sadik.members.metadata import NEVER_SET, FieldTimestamps
 from sadik.node.buckets.properties import DEFAULTS, BucketProperties, check_properties
 
 ELEMENTS: Final = 1 << 31
@@ -155,7 +155,7 @@ class Bucket:
         floor: Values with a stamp <= this are hidden.
         space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
         stamp: The timestamp of the last change of any property, 0 for the defaults.
-        stamps: The timestamps of the individual properties (``merging.py``).
+        timestamps: The timestamps of the individual properties (``merging.py``).
         resized: Mark of the layout that last changed N, 0 where none did.
         newest: An upper bound of the stamps that this run of the node has written to it.
         rule: How its keys are placed (``KeyPlacement.rule``).
@@ -193,7 +193,7 @@ class Bucket:
         )
         self.is_undecided = True
         self.conversion: Conversion | None = None
-        self.staged, self.stamps = NO_COPY, NEVER_SET
+        self.staged, self.timestamps = NO_COPY, NEVER_SET
 
     def __copy__(self) -> Bucket:
         other = Bucket(self.name, self.space, self.floor, self._properties, self.stored, self.hasher)
@@ -212,7 +212,7 @@ class Bucket:
         other.is_exact, other.is_removed, other.is_held = self.is_exact, self.is_removed, self.is_held
         other.is_paused, other.is_braked, other.is_sealed = self.is_paused, self.is_braked, self.is_sealed
         other.is_undecided, other.conversion, other.staged = self.is_undecided, self.conversion, self.staged
-        other.stamps = self.stamps
+        other.timestamps = self.timestamps
         return other
 
     @property
@@ -265,7 +265,7 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
     life: int = 0
     is_removed: bool = False
     conversion: Conversion | None = None
-    stamps: FieldStamps | None = None
+    timestamps: FieldTimestamps | None = None
 
 
 class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
@@ -290,7 +290,7 @@ class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
     is_removed: bool = False
     conversion: Conversion | None = None
     generation: _Number = 0
-    stamps: FieldStamps | None = None
+    timestamps: FieldTimestamps | None = None
 
 
 def split_updates(properties: BucketProperties) -> tuple[BucketProperties, Updates]:
@@ -309,7 +309,7 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
 def gossiped_facts(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
     own = None if properties == DEFAULTS else properties
-    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation, bucket.stamps
+    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation, bucket.timestamps
     return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, own, bucket.resized, *later)
 
 
@@ -349,7 +349,7 @@ def stored_facts(bucket: Bucket) -> StoredBucket:
         bucket.life,
         bucket.is_removed,
         bucket.conversion,
-        bucket.stamps if bucket.stamp else None,
+        bucket.timestamps if bucket.stamp else None,
     )
     return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *later)
 

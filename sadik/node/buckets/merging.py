@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from sadik.members.metadata import FieldStamps, RecordVersion, merge_versions, stamps_or_whole
+from sadik.members.metadata import FieldTimestamps, RecordVersion, merge_versions, timestamps_or_whole
 from sadik.node.buckets.facts import GossipedBucket, rank_of, split_updates, with_updates
 from sadik.node.buckets.properties import DEFAULTS, PLACEMENT_PROPERTIES, BucketProperties, conflicts
 
@@ -27,10 +27,10 @@ def fields_of(names: Iterable[str]) -> set[str]:
     return {_PLACEMENT if name in PLACEMENT_PROPERTIES else name for name in names}
 
 
-def stamp_of(stamps: FieldStamps, name: str) -> int:
-    """Return the timestamp of a property. It is 0 if nobody has ever set it, not even to its default."""
+def timestamp_of(timestamps: FieldTimestamps, name: str) -> int:
+    """Return the timestamp of a property. It is 0 if it was never set, not even to its default."""
     (field,) = fields_of([name])
-    return stamps.of(field)
+    return timestamps.of(field)
 
 
 def named_properties(
@@ -79,34 +79,37 @@ def overlaid(
     return _properties_of(_values_of(current) | taken)
 
 
-def merged_facts(ours: GossipedBucket, theirs: GossipedBucket) -> dict[str, Any]:
+def merged_attributes(ours: GossipedBucket, theirs: GossipedBucket) -> dict[str, Any]:
     """Merge another node's record of a bucket. Returns the attributes of ``Bucket`` that change."""
-    if theirs.stamps is None:
-        return _facts_of(theirs) if rank_of(theirs) > rank_of(ours) else {}
-    stamp, stamps, values = merge_versions(_version_of(ours), _version_of(theirs), _resolve)
-    facts = {
-        "stamp": stamp,
-        "stamps": stamps,
+    if theirs.timestamps is None:
+        return _attributes_of(theirs) if rank_of(theirs) > rank_of(ours) else {}
+    timestamp, timestamps, values = merge_versions(_version_of(ours), _version_of(theirs), _resolve)
+    attributes = {
+        "stamp": timestamp,
+        "timestamps": timestamps,
         "properties": _properties_of(values),
         "is_removed": values[_REMOVED],
         "resized": max(ours.resized, theirs.resized),
         "life": max((side.generation, side.life) for side in (ours, theirs))[1],
     }
-    return {} if facts == _facts_of(ours) else facts
+    return {} if attributes == _attributes_of(ours) else attributes
 
 
-def _facts_of(entry: GossipedBucket) -> dict[str, Any]:
-    facts = {name: getattr(entry, name) for name in ("stamp", "is_removed", "resized", "life")}
-    stamps = stamps_or_whole(entry.stamps, entry.stamp, is_removed=entry.is_removed)
-    return facts | {"stamps": stamps, "properties": with_updates(entry.properties, entry.updates)}
+def _attributes_of(entry: GossipedBucket) -> dict[str, Any]:
+    attributes = {name: getattr(entry, name) for name in ("stamp", "is_removed", "resized", "life")}
+    timestamps = timestamps_or_whole(entry.timestamps, entry.stamp, is_removed=entry.is_removed)
+    return attributes | {
+        "timestamps": timestamps,
+        "properties": with_updates(entry.properties, entry.updates),
+    }
 
 
 def _version_of(entry: GossipedBucket) -> RecordVersion:
-    assert entry.stamps is not None
+    assert entry.timestamps is not None
     properties = with_updates(entry.properties, entry.updates)
     epochs = {_PLACEMENT: (entry.generation, entry.life, bool(properties.consistent)), "n": (entry.resized,)}
     values = _values_of(properties) | {_REMOVED: entry.is_removed}
-    return RecordVersion(rank_of(entry), entry.stamp, entry.stamps, values, epochs)
+    return RecordVersion(rank_of(entry), entry.stamp, entry.timestamps, values, epochs)
 
 
 def _values_of(properties: BucketProperties) -> dict[str, Any]:

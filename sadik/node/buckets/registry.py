@@ -4,7 +4,7 @@ A bucket exists from its first write on. Its facts are one small value in the en
 in the same log and order as its data: ``facts.py``. The truncation stamp hides everything older
 (FLUSHDB); the space is the number under which the engine counts the bucket's keys since then.
 
-Gossip shares all facts but the space. Of two truncation stamps the greater one wins, and properties merge
+Gossip shares all facts but the space. Of two truncation timestamps the greater one wins, and properties merge
 one by one (``merging.py``).
 """
 
@@ -24,7 +24,7 @@ from sadik.errors import InvalidRequest, LimitReached, ProtocolError, StorageErr
 from sadik.kernels import digest
 from sadik.kernels.buffers import Buffer
 from sadik.members.copies import Copies
-from sadik.members.metadata import FieldStamps, stamps_or_whole
+from sadik.members.metadata import FieldTimestamps, timestamps_or_whole
 from sadik.members.persistence import reading
 from sadik.members.summary import TableSummary
 from sadik.node.buckets import merging
@@ -139,7 +139,9 @@ class BucketRegistry:
             bucket.generation, bucket.staged = generation, staged
             # Records without a stamp rank above the defaults if their properties were ever changed.
             bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
-            bucket.stamps = stamps_or_whole(stored.stamps, bucket.stamp, is_removed=stored.is_removed)
+            bucket.timestamps = timestamps_or_whole(
+                stored.timestamps, bucket.stamp, is_removed=stored.is_removed
+            )
             bucket.resized, bucket.life = stored.resized, stored.life
             bucket.is_removed, bucket.conversion = stored.is_removed, stored.conversion
             self.by_name[bucket.name] = bucket
@@ -216,8 +218,8 @@ class BucketRegistry:
         self.check_room(name)
         bucket = self.for_merge(name)
         if bucket.is_removed:
-            stamps = bucket.stamps.with_change(["is_removed"], 0)
-            self.update(bucket, stamp=bucket.stamp + 1, stamps=stamps, is_removed=False)
+            timestamps = bucket.timestamps.with_change(["is_removed"], 0)
+            self.update(bucket, stamp=bucket.stamp + 1, timestamps=timestamps, is_removed=False)
         return bucket
 
     def check_room(self, name: bytes) -> None:
@@ -317,7 +319,7 @@ class BucketRegistry:
         properties, overruled = merging.without_conflicts(
             merging.overlaid(bucket.properties, properties, fields)
         )
-        facts["stamps"] = bucket.stamps.with_change(fields, stamp).with_overruled(overruled)
+        facts["timestamps"] = bucket.timestamps.with_change(fields, stamp).with_overruled(overruled)
         facts["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
         return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
 
@@ -350,7 +352,7 @@ class BucketRegistry:
         """
         bucket = self.for_merge(name)
         stamp = max(stamp, bucket.stamp + 1)
-        facts["stamps"] = FieldStamps.whole(stamp, begins_incarnation=True)
+        facts["timestamps"] = FieldTimestamps.whole(stamp, begins_incarnation=True)
         return self.update(
             bucket, properties=self.initial_properties(name), stamp=stamp, is_removed=True, **facts
         )
@@ -386,7 +388,10 @@ class BucketRegistry:
             return
         properties, overruled = merging.without_conflicts(msgspec.structs.replace(bucket.properties, n=n))
         self.update(
-            bucket, properties=properties, stamps=bucket.stamps.with_overruled(overruled), resized=mark
+            bucket,
+            properties=properties,
+            timestamps=bucket.timestamps.with_overruled(overruled),
+            resized=mark,
         )
 
     def update(self, bucket: Bucket, **facts: Any) -> int:
@@ -471,7 +476,7 @@ class BucketRegistry:
     def _merge_one(self, entry: GossipedBucket) -> bool:
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        facts = merging.merged_facts(gossiped_facts(bucket), entry)
+        facts = merging.merged_attributes(gossiped_facts(bucket), entry)
         if entry.generation > bucket.generation:
             facts |= {"generation": entry.generation, "floor": entry.floor}
         if entry.conversion is not None and (

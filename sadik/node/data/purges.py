@@ -27,7 +27,7 @@ from sadik.ids import STAMP_LOGIC_BITS
 from sadik.kernels import versions
 from sadik.members.proof_record import ProofRecord
 from sadik.node.buckets.facts import Bucket
-from sadik.node.buckets.merging import stamp_of
+from sadik.node.buckets.merging import timestamp_of
 from sadik.node.data.store import Store
 
 _LOGIC_MASK: Final = (1 << STAMP_LOGIC_BITS) - 1
@@ -86,5 +86,5 @@ class Purges:
 
     def _with_common_purges(self, bucket: Bucket, cutoff: int) -> int:
         """Raise a cutoff by the purges that apply to all keys of a bucket on all members."""
-        converted = stamp_of(bucket.stamps, "consistent") if bucket.life else 0
+        converted = timestamp_of(bucket.timestamps, "consistent") if bucket.life else 0
         return max(cutoff, self._proofs.forgotten.stamp, self._proofs.horizon, converted)

@@ -12,7 +12,7 @@ from sadik.members.copies import Copies, by_site, sites_of
 from sadik.members.membership import Membership
 from sadik.members.move_reports import CopiesChange, changing_partitions
 from sadik.members.view import order_by
-from sadik.node.buckets.merging import named_properties, stamp_of
+from sadik.node.buckets.merging import named_properties, timestamp_of
 from sadik.node.buckets.property_documents import with_changes
 from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
@@ -60,7 +60,7 @@ class PropertyChanges:
 
         Args:
             changes: The new values, as in a JSON document.
-            only_unset: Skip the properties that anybody has set before, and lose to concurrent changes.
+            only_unset: Skip the properties that were ever set, and lose to concurrent changes.
         Raises:
             InvalidRequest: A property is out of range, or N changes during a rebalancing.
             QuorumMissed, Unavailable: Too few nodes agree to another N, or a new home lacks some writes.
@@ -68,7 +68,9 @@ class PropertyChanges:
         async with self._members.changing(self._buckets, bucket):
             known = self._buckets.get(bucket)
             if only_unset:
-                changes = {name: value for name, value in changes.items() if not stamp_of(known.stamps, name)}
+                changes = {
+                    name: value for name, value in changes.items() if not timestamp_of(known.timestamps, name)
+                }
                 if not changes:
                     return
             properties = self._buckets.completed(bucket, with_changes(known.properties, changes))

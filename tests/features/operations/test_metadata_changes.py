@@ -14,7 +14,7 @@ from sadik.api.overview.buckets import conflict_findings
 from sadik.errors import InvalidRequest
 from sadik.features.access.users import Account
 from sadik.features.backups.config_restore import ConfigRestorer
-from sadik.node.buckets.merging import stamp_of
+from sadik.node.buckets.merging import timestamp_of
 from sadik.node.buckets.registry import BucketProperties
 from tests.api.login_parts import logins
 from tests.api.resp_node import OK
@@ -163,7 +163,7 @@ def test_a_restored_property_loses_to_any_change():
     async def story():
         async with cluster(3) as one:
             await change(one, "n1", evict=False, consistent=False)
-            assert not stamp_of(one.node("n1").buckets.get(BUCKET).stamps, "consistent")
+            assert not timestamp_of(one.node("n1").buckets.get(BUCKET).timestamps, "consistent")
             await change(one, "n1", b"old", w=3)
             await one.node("n1").bucket_changes.remove(b"old")
             await change(one, "n2", b"old", only_unset=True, w=3)

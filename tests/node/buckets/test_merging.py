@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from sadik.errors import InvalidRequest
-from sadik.members.metadata import FieldStamps
+from sadik.members.metadata import FieldTimestamps
 from sadik.node.buckets.facts import GossipedBucket
-from sadik.node.buckets.merging import stamp_of
+from sadik.node.buckets.merging import timestamp_of
 from sadik.node.buckets.properties import check_properties
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.storage.memory_engine import MemoryEngine
@@ -44,12 +44,12 @@ class EarlierVersion(BucketRegistry):
     """A node before 0.7.0, which keeps the whole record with the greatest rank."""
 
     def export(self, keys=None):
-        return self._without_stamps(super().export(keys))
+        return self._without_timestamps(super().export(keys))
 
     def merge(self, data):
-        return super().merge(self._without_stamps(data))
+        return super().merge(self._without_timestamps(data))
 
-    def _without_stamps(self, data):
+    def _without_timestamps(self, data):
         return msgspec.msgpack.encode([entry[:-1] for entry in msgspec.msgpack.decode(data)])
 
 
@@ -129,7 +129,7 @@ def test_consistency_ends_only_with_a_new_life():
     assert second.get(NAME).life == 1
 
 
-@pytest.mark.parametrize("stamps", [(10, 20), (20, 10)])
+@pytest.mark.parametrize("timestamps", [(10, 20), (20, 10)])
 @pytest.mark.parametrize(
     ("kept", "reset"),
     [
@@ -140,18 +140,20 @@ def test_consistency_ends_only_with_a_new_life():
         ({"consistent": True}, {"evict": True, "r": 1, "updates": "anywhere"}),
     ],
 )
-def test_conflicting_changes_are_resolved_alike_and_reported_until_the_next_change(kept, reset, stamps):
+def test_conflicting_changes_are_resolved_alike_and_reported_until_the_next_change(kept, reset, timestamps):
     first, second, alone = nodes(3)
     for node in (first, alone):
-        change(node, stamps[0], **kept)
-    change(second, stamps[1], **reset)
+        change(node, timestamps[0], **kept)
+    change(second, timestamps[1], **reset)
     assert exchange(first, second) == alone.properties(NAME)
-    assert first.get(NAME).stamps.overruled == second.get(NAME).stamps.overruled == tuple(sorted(reset))
+    assert (
+        first.get(NAME).timestamps.overruled == second.get(NAME).timestamps.overruled == tuple(sorted(reset))
+    )
     change(first, 30, siblings_max=5)
-    assert first.get(NAME).stamps.overruled == tuple(sorted(reset))
+    assert first.get(NAME).timestamps.overruled == tuple(sorted(reset))
     change(first, 40, **{name: getattr(BucketProperties(), name) for name in reset})
     exchange(first, second)
-    assert second.get(NAME).stamps.overruled == ()
+    assert second.get(NAME).timestamps.overruled == ()
 
 
 def test_a_reset_property_stays_reset_when_its_conflict_ends():
@@ -170,15 +172,15 @@ def test_the_automatic_single_coordinator_gives_way_without_a_report(other):
     change(first, 0, updates="one")
     change(second, 10, **other)
     assert exchange(first, second) == BucketProperties(**other)
-    assert first.get(NAME).stamps.overruled == ()
+    assert first.get(NAME).timestamps.overruled == ()
 
 
 def test_a_property_counts_as_set_even_with_its_default():
     (node,) = nodes(1)
     node.set_properties(NAME, BucketProperties(), 10)
-    assert [stamp_of(node.get(NAME).stamps, name) for name in ("ttl_ms", "slots")] == [10, 0]
+    assert [timestamp_of(node.get(NAME).timestamps, name) for name in ("ttl_ms", "slots")] == [10, 0]
     change(node, 20, tags=True)
-    assert stamp_of(node.get(NAME).stamps, "slots") == 20
+    assert timestamp_of(node.get(NAME).timestamps, "slots") == 20
 
 
 def test_an_earlier_version_takes_the_result_of_a_merge():
@@ -211,9 +213,11 @@ def test_a_removal_by_an_earlier_version_is_final():
 def test_the_greatest_timestamp_can_be_merged():
     (node,) = nodes(1)
     change(node, 10, w=3)
-    entry = GossipedBucket(NAME, 0, LAST_STAMP, stamps=FieldStamps(changed={"r": LAST_STAMP, "unknown": 1}))
+    entry = GossipedBucket(
+        NAME, 0, LAST_STAMP, timestamps=FieldTimestamps(changed={"r": LAST_STAMP, "unknown": 1})
+    )
     assert node.merge(msgspec.msgpack.encode([entry]))
-    assert node.get(NAME).stamps == FieldStamps(changed={"r": LAST_STAMP, "w": 10})
+    assert node.get(NAME).timestamps == FieldTimestamps(changed={"r": LAST_STAMP, "w": 10})
     assert node.get(NAME).stamp == LAST_STAMP
 
 

@@ -140,7 +140,7 @@ def joined(*registries: BucketRegistry) -> dict[bytes, tuple]:
     whole = registry()
     for item in registries:
         whole.merge(item.export())
-    return {name: (one.floor, one.properties, one.stamps) for name, one in whole.by_name.items()}
+    return {name: (one.floor, one.properties, one.timestamps) for name, one in whole.by_name.items()}
 
 
 ACTS = st.lists(
