@@ -59,8 +59,10 @@ class Metadata:
                 self._change(name, bucket=self.bucket | json.loads(document))
         return "OK"
 
-    async def _over_http(self, trial, node, method, path, body, *, beats, header):
+    async def _over_http(self, trial, node, method, path, body=None, *, beats, header=""):
         await asyncio.sleep(0.005)
+        if path in administration.REPORTS:
+            return Response(500 if path == self.ignored else 200, b"")
         if node in self.down:
             return Response(0, b"is down")
         if method == "GET":
@@ -221,3 +223,10 @@ async def test_a_restore_may_set_a_property_that_nobody_has_changed(monkeypatch)
     await workload.finish()
     workload.check()
     assert (metadata.bucket, violated(workload.trial)) == ({"ttl_ms": 1}, set())
+
+
+@in_virtual_time
+async def test_a_recovered_cluster_must_answer_each_report(monkeypatch):
+    Metadata(monkeypatch, ignored="/v1/overview")
+    await (workload := workload_of("administration")).finish()
+    assert violated(workload.trial) == {Law.NO_TRAP}

@@ -7,6 +7,7 @@ from typing import get_args
 
 import pytest
 
+from sadik.api.http.application import Application
 from sadik.api.http.paths import OF_DATA, Route
 from sadik.members.layout_change import Action
 from sadik.sim.laws.nemesis import ACTS
@@ -36,6 +37,29 @@ NO_ACT = {
     "POST /v1/trace": "a trace only observes requests",
     "DELETE /v1/trace": "a trace only observes requests",
 }
+NOT_READ = {
+    "/": "it serves a static page",
+    "/dashboard/{file}": "it serves static files",
+    "/openapi.json": "the document does not depend on the cluster",
+    "/v1/checkpoints": "it downloads files; the act `restore` copies them from the simulated disks",
+    "/v1/trace": "a trace only observes requests",
+}
+
+
+def test_each_report_is_read_by_a_trial_or_has_a_reason(monkeypatch):
+    answered, answer = set(), Application._answer
+
+    async def observe(self, request, target, *rest):
+        response = await answer(self, request, target, *rest)
+        if request.method == "GET" and response.status == 200:
+            answered.add(target.route.template)
+        return response
+
+    monkeypatch.setattr(Application, "_answer", observe)
+    bucket, episode = BucketPlan("app", ("administration",)), Episode((Act("rolling_restart"),))
+    assert simulate(TrialPlan(1, 3, (bucket,), (episode,), False)).violations == []
+    reports = [route.template for route in Route if route not in OF_DATA and "GET" in route.methods]
+    assert sorted([*answered, *NOT_READ]) == sorted(reports)
 
 
 def test_each_operator_action_is_drawn_or_has_a_reason():

@@ -25,6 +25,11 @@ _NO_USER: Final = {"name": None, "read": None, "write": None, "requests_per_seco
 _SETTING: Final = "notify-keyspace-events"
 _EVENT_CLASSES: Final = "lshzt"
 """The classes of events that are switched on and off. Other workloads need none of them."""
+REPORTS: Final = (
+    *("/health", "/metrics", "/v1/buckets", "/v1/hints", "/v1/history", "/v1/layout/plan"),
+    *("/v1/layout/tokens", "/v1/members", "/v1/overview"),
+)
+"""The reports that administrators read. They may be refused during faults, but not by a recovered cluster."""
 _PASSWORDS_MAX: Final = 3
 """The most passwords that a trial sets, because hashing one takes real CPU time."""
 _BEATS: Final = 20
@@ -67,6 +72,8 @@ class Administration(Workload):
         for _ in range(self.rng.randint(1, 3)):
             await change(client)
         self._reads.append(await read(client, self.any_node()))
+        if self.rng.random() < 0.2:
+            await self._read_report(self.rng.choice(REPORTS))
 
     def _next_number(self) -> int:
         self._number += 1
@@ -165,7 +172,18 @@ class Administration(Workload):
             {_SETTING: "".join(letter for letter in _EVENT_CLASSES if letter in letters)},
         )
 
+    async def _read_report(self, path: str) -> bool:
+        response = await over_http(self.trial, node := self.any_node(), "GET", path, beats=_BEATS)
+        self.trial.note(f"GET {path} at {node}: {response.status}")
+        return response.ok
+
     async def finish(self) -> None:
+        for path in REPORTS:
+            if not await self._read_report(path):
+                self.trial.report(Law.NO_TRAP, f"the recovered cluster does not answer GET {path}")
+        await self.read_again()
+
+    async def read_again(self) -> None:
         for read in (self._read_bucket, self._read_user, self._read_setting):
             for _ in range(_FINAL_ATTEMPTS):
                 reads = [await read(self.auditor, node) for node in self.trial.ports]
