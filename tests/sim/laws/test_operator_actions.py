@@ -40,6 +40,7 @@ NO_ACT = {
 NOT_READ = {
     "/": "it serves a static page",
     "/dashboard/{file}": "it serves static files",
+    "/metrics": "it has the memory use of the real process, so a seed would not replay",
     "/openapi.json": "the document does not depend on the cluster",
     "/v1/checkpoints": "it downloads files; the act `restore` copies them from the simulated disks",
     "/v1/trace": "a trace only observes requests",

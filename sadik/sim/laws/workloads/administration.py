@@ -26,7 +26,7 @@ _SETTING: Final = "notify-keyspace-events"
 _EVENT_CLASSES: Final = "lshzt"
 """The classes of events that are switched on and off. Other workloads need none of them."""
 REPORTS: Final = (
-    *("/health", "/metrics", "/v1/buckets", "/v1/hints", "/v1/history", "/v1/layout/plan"),
+    *("/health", "/v1/buckets", "/v1/hints", "/v1/history", "/v1/layout/plan"),
     *("/v1/layout/tokens", "/v1/members", "/v1/overview"),
 )
 """The reports that administrators read. They may be refused during faults, but not by a recovered cluster."""
