@@ -70,6 +70,7 @@ from sadik.node.rebalancing.refills import Refill
 from sadik.node.repair.delivery import RecordDelivery
 from sadik.node.repair.exchange_comparison import ExchangeProgress
 from sadik.node.repair.exchange_rounds import Exchanges
+from sadik.node.repair.hint_lifetime import HintLifetime
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
 from sadik.node.repair.holdings import ExchangeStore
@@ -264,6 +265,14 @@ class Node:
             store, self.sync, hints, members, peers, lambda digest: self.exchange.repair_record(digest)
         )
         self.oversized = OversizedSets(self.engine, self.transport.payload_bytes_max)
+        self._hint_lifetime = HintLifetime(
+            hints,
+            self.clock,
+            members.view,
+            self.buckets.copies,
+            age_ms=config.peers.hint_age_ms,
+            horizon_ms=config.limits.horizon_ms,
+        )
         self.replay = HintReplay(
             hints,
             oversized=self.oversized,
@@ -592,6 +601,7 @@ class Node:
             self.trees.rebuild()
             self.store.trees = self.trees
         self.update_horizon()
+        self._hint_lifetime.on_view(view)
         self.replay.on_view(view)
         self.exchange.on_view(view)
         self.moves.on_view(view)

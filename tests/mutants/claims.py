@@ -31,6 +31,7 @@ from tests.members import test_levels
 from tests.mutants.mutant import Mutant
 from tests.node import (
     test_backpressure,
+    test_cluster_hints,
     test_cold_reads,
     test_contexts_and_times,
     test_histories_behind,
@@ -68,6 +69,7 @@ _CLAIMS = _STORIES | {
     name: value
     for module in (
         test_backpressure,
+        test_cluster_hints,
         test_exclusion,
         test_metadata_changes,
         test_layout_steps,

@@ -15,6 +15,7 @@ from sadik.node.repair.exchange_comparison import MerkleComparison
 from sadik.node.repair.hint_records import Hint, decode
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
+from sadik.node.repair.hint_lifetime import HintLifetime
 from tests.mutants.mutant import mutant, replaced
 
 _AAE_TIMER_NS = 15 * 60 * 1_000_000_000
@@ -168,4 +169,12 @@ def a_round_misses_a_bucket_with_a_new_n() -> Iterator[None]:
         yield
 
 
-MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]
+@mutant("D1", claims=("test_a_write_that_only_fallbacks_have_outlasts_the_age_limit_of_hints",))
+def the_only_copy_of_a_write_expires_as_a_hint() -> Iterator[None]:
+    """All primaries of a key are down for longer than hints live, and the fallbacks drop its writes."""
+    with replaced(HintLifetime, "_note_outage", lambda self: None):
+        yield
+
+
+MUTANTS = (
+    the_only_copy_of_a_write_expires_as_a_hint, = [value for value in globals().values() if type(value).__name__ == "Mutant"]

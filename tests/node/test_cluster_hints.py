@@ -275,6 +275,40 @@ def test_hints_that_expire_are_made_good_by_a_comparison_with_their_owner() -> N
     run(story())
 
 
+@pytest.mark.parametrize("fallbacks_restart", [False, True])
+def test_a_write_that_only_fallbacks_have_outlasts_the_age_limit_of_hints(fallbacks_restart: bool) -> None:
+    """Anti-entropy cannot replace these hints, because no primary has the write."""
+
+    async def story() -> None:
+        async with cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as one:
+            primaries, fallbacks = one.preference(b"k")[:3], one.preference(b"k")[3:]
+            await one.kill(*primaries)
+            assert (await one.set(fallbacks[0], b"k", b"v")).ok
+            if fallbacks_restart:
+                await one.kill(*fallbacks)
+            await one.pass_s(70)
+            for name in [*primaries, *fallbacks * fallbacks_restart]:
+                await one.restart(name, agreed=False)
+            await one.wait_until(one.no_hints, "no hint waits", within_s=100)
+            assert [b"v"] in [one.values(name, b"k") for name in primaries]
+
+    run(story())
+
+
+def test_the_hints_of_a_fallback_expire_once_each_partition_has_a_primary_again() -> None:
+    async def story() -> None:
+        async with cluster(5, peers={"hint_age_ms": 10_000}, engine="log") as one:
+            first, second, third, *fallbacks = one.preference(b"k")
+            await one.kill(first, second, third)
+            assert (await one.set(fallbacks[0], b"k", b"v")).ok
+            for name in (second, third):
+                await one.restart(name, agreed=False)
+            await one.pass_s(130)
+            assert one.no_hints()
+
+    run(story())
+
+
 def test_a_write_that_finds_no_room_for_its_hint_is_made_good_by_a_comparison() -> None:
     """W replicas have acknowledged it, and nobody remembers who has not: the coordinator compares with all,
     where rounds are left to the operator, too.

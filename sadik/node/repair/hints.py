@@ -88,7 +88,7 @@ class HintStore:
     Args:
         engine: With many partitions (65536): an owner has a 256th of them.
         bytes_max: Hints are refused beyond it.
-        age_ms: A hint is not delivered any more when it is that old.
+        age_ms: A hint is not delivered any more when it is that old, unless ``hint_lifetime.py`` extends it.
     Raises:
         StorageError: The engine cannot be read.
     Attributes:
@@ -111,7 +111,7 @@ class HintStore:
         self._engine = engine
         self._clock = clock
         self._bytes_max = bytes_max
-        self._age_ms = age_ms
+        self.age_ms: Callable[[], int] = lambda: age_ms
         self.on_sets_lost: Listeners[[]] = Listeners()
         self.is_void = is_void
         self.given_up = 0
@@ -497,7 +497,7 @@ class HintStore:
         """
         now_ms = self._clock.wall_ms()
         for owner in self._owners.values():
-            if owner.walk is None and owner.oldest_ms <= now_ms - self._age_ms:
+            if owner.walk is None and owner.oldest_ms <= now_ms - self.age_ms():
                 owner.walk, owner.walk_oldest_ms = b"", now_ms
             if owner.walk is not None:
                 break
@@ -509,12 +509,12 @@ class HintStore:
         if page.after is None:
             owner.oldest_ms = owner.walk_oldest_ms
         # Any old hint that remains is under delivery, so do not search again at once.
-        return owner.walk is not None or owner.oldest_ms > now_ms - self._age_ms
+        return owner.walk is not None or owner.oldest_ms > now_ms - self.age_ms()
 
     def _page(self, owner: _HintOwner, after: bytes, count: int, bytes_max: int, space: int = 0) -> HintPage:
         """Read an owner's next hints. Removes unreadable ones, and expired ones not under delivery."""
         entries = self._engine.scan(max(after, owner.first), owner.last, count, bytes_max, space)
-        due_ms = self._clock.wall_ms() - self._age_ms
+        due_ms = self._clock.wall_ms() - self.age_ms()
         page = HintPage([], entries[-1].digest if entries else None)
         old, unreadable = [], []
         for entry in entries:
