@@ -176,5 +176,4 @@ def the_only_copy_of_a_write_expires_as_a_hint() -> Iterator[None]:
         yield
 
 
-MUTANTS = (
-    the_only_copy_of_a_write_expires_as_a_hint, = [value for value in globals().values() if type(value).__name__ == "Mutant"]
+MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]
