@@ -12,10 +12,10 @@ from sadik.node.data.items import Item
 from sadik.node.garbage_collection import collector
 from sadik.node.repair import hints
 from sadik.node.repair.exchange_comparison import MerkleComparison
+from sadik.node.repair.hint_lifetime import HintLifetime
 from sadik.node.repair.hint_records import Hint, decode
 from sadik.node.repair.hint_replay import HintReplay
 from sadik.node.repair.hints import HintStore
-from sadik.node.repair.hint_lifetime import HintLifetime
 from tests.mutants.mutant import mutant, replaced
 
 _AAE_TIMER_NS = 15 * 60 * 1_000_000_000
