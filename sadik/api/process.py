@@ -33,6 +33,7 @@ from sadik.api.logins import Logins
 from sadik.api.logs import LogEvent, announce, configure_logging
 from sadik.api.node_metrics import export_node
 from sadik.api.overview import OverviewService
+from sadik.api.overview.file_access import FileAccessCheck
 from sadik.api.resp import trace_hooks
 from sadik.api.resp.information import ServerFacts
 from sadik.api.resp.server import RespServer
@@ -196,6 +197,7 @@ async def assemble(
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
             cluster_port=resp.cluster,
             full_quotas=quotas.full,
+            file_access=FileAccessCheck(config, worker, clock) if isinstance(files, SystemFiles) else None,
         )
         whole_node.serve(node.administration, node.about, registry)
         cleanup.callback(overview.stop)

@@ -174,8 +174,19 @@ def exit_code(error: BaseException) -> int:
             return EXIT_BUG
 
 
+def _denied_path(error: BaseException | None) -> str | None:
+    """The file whose permissions have caused a storage error."""
+    if error is None or exit_code(error) != EXIT_STORAGE:
+        return None
+    return error.filename if isinstance(error, PermissionError) else _denied_path(error.__cause__)
+
+
 def _describe(error: BaseException) -> str:
-    if isinstance(error, SadikError):
+    if path := _denied_path(error):
+        from sadik.storage.log_directory import PERMISSIONS_ADVICE
+
+        text = f"Permission denied: {path}. The node runs as user {os.geteuid()}. {PERMISSIONS_ADVICE}"
+    elif isinstance(error, SadikError):
         text = str(error)
     elif isinstance(error, socket.gaierror):
         text = f"an address to listen on cannot be resolved: {error.strerror}"

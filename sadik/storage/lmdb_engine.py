@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from types import ModuleType
 from typing import Any, Final
@@ -94,6 +94,10 @@ class LmdbEngine(KeyValueEngine):
         return engine
 
     def connect(self, directory: str) -> None:
+        # LMDB's own error for a file without permissions does not name the file.
+        for name in ("data.mdb", "lock.mdb"):
+            with suppress(FileNotFoundError):
+                os.close(os.open(f"{directory}/{name}", os.O_RDWR))
         try:
             self._environment = self._lmdb.open(
                 directory,

@@ -23,6 +23,10 @@ it. One of format 1 would delete files that the manifest requires.
 _MANIFEST_VERSION: Final = 2
 _FORMAT_WORD: Final = b"sadik log engine "
 _LOCK_FILE: Final = "LOCK"
+PERMISSIONS_ADVICE: Final = (
+    "Give the node's user access to its data directory, with chown -R or chmod -R u+rwX. Changing the "
+    "owner or mode of a hard-linked backup also changes the node's files"
+)
 
 
 def lock_directory(files: Files, directory: str) -> Lock:

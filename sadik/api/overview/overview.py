@@ -24,6 +24,7 @@ from sadik.api.overview.buckets import (
     together_of,
 )
 from sadik.api.overview.events import events_of
+from sadik.api.overview.file_access import FileAccessCheck, file_access_findings
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.links import broken_links
@@ -78,6 +79,7 @@ class OverviewService:
         events: This node's log events, the oldest first.
         certificate_ends_ms: Tells when the node's certificate ends; None without TLS.
         full_quotas: Gives the storage quotas that are reached.
+        file_access: Checks the permissions of the node's files; None on a simulated disk.
     """
 
     def __init__(
@@ -92,6 +94,7 @@ class OverviewService:
         certificate_ends_ms: Callable[[], int | None] = lambda: None,
         cluster_port: ClusterPort | None = None,
         full_quotas: Callable[[], Sequence[Quota]] = tuple,
+        file_access: FileAccessCheck | None = None,
     ) -> None:
         self._node = node
         self._clock = clock
@@ -99,6 +102,7 @@ class OverviewService:
         self._events = events
         self._cluster_port = cluster_port
         self._full_quotas = full_quotas
+        self._file_access = file_access
         self._certificate_ends_ms = certificate_ends_ms
         self._sampler = CounterSampler(clock, node.instruments, requests, errors)
         self.history = RecentHistory(node, clock, self._sampler)
@@ -184,6 +188,7 @@ class OverviewService:
                 [
                     *cluster_refusals(self._node, self._full_quotas()),
                     *node_refusals(by_name, limits.clock_offset_max_ms),
+                    *file_access_findings({name: one.inaccessible_files for name, one in by_name.items()}),
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
                     *conflict_findings(self._node),
@@ -212,9 +217,10 @@ class OverviewService:
             **({"together": [one.document() for one in together]} if together else {}),
         }
 
-    def _answer(self, sender: NodeId, request: None) -> OverviewReply:
+    async def _answer(self, sender: NodeId, request: None) -> OverviewReply:
         now_ns = self._clock.monotonic_ns()
         if self._own_report is None or now_ns - self._own_report[0] >= SHARED_NS:
+            inaccessible = await self._file_access.paths() if self._file_access else []
             made = report(
                 self._node,
                 self._sampler,
@@ -224,6 +230,7 @@ class OverviewService:
                 cluster_port=self._cluster_port,
                 certificate_ends_ms=self._certificate_ends_ms(),
                 is_terminating=now_ns < (self._terminating_until_ns or now_ns),
+                inaccessible_files=inaccessible,
             )
             self._own_report = (now_ns, made)
         return OverviewReply(self._clock.wall_ms(), self._own_report[1])

@@ -104,6 +104,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         refused_links: ``Membership.refusals``.
         foreign_callers: ``ForeignCallers.recent``.
         has_unknown_losses: Its log has lost records whose keys are unknown.
+        inaccessible_files: ``FileAccessCheck.paths``.
         is_terminating: See ``OverviewService.note_terminating``.
         buckets, queues: Its largest ones.
     """
@@ -153,6 +154,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     is_terminating: bool = False
     foreign_callers: list[str] = []
     has_unknown_losses: bool = False
+    inaccessible_files: list[str] = []
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -171,6 +173,7 @@ def report(
     certificate_ends_ms: int | None = None,
     cluster_port: ClusterPort | None = None,
     is_terminating: bool = False,
+    inaccessible_files: Sequence[str] = (),
 ) -> NodeReport:
     """Make this node's current report."""
     instruments, collector = node.instruments, node.collector
@@ -206,6 +209,7 @@ def report(
         refused_links=node.members.refusals(),
         foreign_callers=node.transport.foreign_callers.recent(),
         has_unknown_losses=node.engine.in_doubt,
+        inaccessible_files=list(inaccessible_files),
         is_terminating=is_terminating,
         open_files=open_files,
         open_files_max=open_files_max,
