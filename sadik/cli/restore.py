@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from itertools import chain, cycle
+from itertools import chain
 from typing import Any, Final
 
 import click
@@ -36,9 +37,8 @@ from sadik.storage.engine import Engine
 _PACKETS_PER_NODE: Final = 2
 """The packets in flight to each node. With two, a node merges one while it receives the next."""
 _PLACEMENT_FLAGS: Final = tuple(name for name in PLACEMENT_PROPERTIES if name != "partition")
-_PATIENCE_S: Final = 60.0
-"""A packet that no node accepts is retried for this time. A node restarts in less."""
-_PAUSE_S: Final = 0.5
+_MOVES_TIMEOUT_S: Final = 60.0
+"""The longest wait for the rebalancing that a bucket's new N has started."""
 _POLL_S: Final = 0.1
 _WITHOUT_ORIGIN: Final = "no parameters"
 """The error text of a node that does not know the origin query. It forgets deletes by age only."""
@@ -104,42 +104,38 @@ class RestoreRun:
         """
         queue = asyncio.Semaphore(1 if is_exact else _PACKETS_PER_NODE * len(self.remotes))
         query: dict[str, object] | None = {"exact": 1} if is_exact else self.origin
-        turns = cycle(range(len(self.remotes)))
+        addresses = deque(remote.address for remote in self.remotes)
         async with asyncio.TaskGroup() as group:
             for _, packet in packets:
                 await queue.acquire()
                 if self.failure is not None:
                     break
                 shown()
-                task = group.create_task(self._send_one(packet, next(turns), query, is_hinted))
+                task = group.create_task(
+                    self._send_one(self.remotes[0].at(*addresses), packet, query, is_hinted)
+                )
                 task.add_done_callback(lambda task: queue.release())
+                addresses.rotate(-1)
         if self.failure is not None:
             raise self.failure
 
     async def _send_one(
-        self, packet: bytes, first: int, query: dict[str, object] | None, is_hinted: bool
+        self, remote: Remote, packet: bytes, query: dict[str, object] | None, is_hinted: bool
     ) -> None:
         """Send a packet until a node accepts it. A retry is safe, because merging is idempotent."""
-        clock = SystemClock()
-        began_ns, turn = clock.monotonic_ns(), first
-        while self.failure is None:
-            remote = self.remotes[turn % len(self.remotes)]
-            try:
-                answer = await asyncio.to_thread(
-                    remote.ask, "POST", "/v1/restore", query=query, headers=_BYTES, body=packet
-                )
-                self.counts.add(remote.parsed(answer), is_hinted=is_hinted)
-                return
-            except RemoteError as error:
-                if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
-                    query = None
-                    continue
-                is_over = clock.monotonic_ns() - began_ns > _PATIENCE_S * 1e9
-                if 400 <= error.status < 500 or is_over:
-                    self.failure = self.failure or error
-                    return
-            turn += 1
-            await asyncio.sleep(_PAUSE_S)
+        ask = partial(remote.ask, "POST", "/v1/restore", headers=_BYTES, idempotent=True)
+        try:
+            answer = await asyncio.to_thread(ask, query=query, body=packet)
+            self.counts.add(remote.parsed(answer), is_hinted=is_hinted)
+        except RemoteError as error:
+            if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
+                await self._send_one(remote, packet, None, is_hinted)
+            else:
+                self.failure = self.failure or error
+                remote.stop_retrying()
+        except asyncio.CancelledError:
+            remote.stop_retrying()
+            raise
 
 
 @click.command(cls=RemoteCommand, short_help="Merge a backup into the cluster.")
@@ -372,7 +368,7 @@ def _change(
 
 
 async def _wait_for_moves(remote: Remote) -> None:
-    for _ in range(round(_PATIENCE_S / _POLL_S)):
+    for _ in range(round(_MOVES_TIMEOUT_S / _POLL_S)):
         if (await asyncio.to_thread(remote.get, "/v1/layout"))["step"] == "settled":
             return
         await asyncio.sleep(_POLL_S)

@@ -31,8 +31,11 @@ def restore_config(remote: Remote, logs: Sequence[Engine], adds_users: bool | No
     for log in logs:
         users.merge(UserRegistry(log).export())
     order = ConfigOrder(users.export(), encode(settings), adds_users)
+    headers, body = {"Content-Type": "application/json"}, msgspec.json.encode(order)
     try:
-        return remote.post("/v1/restore/config", msgspec.to_builtins(order))
+        return remote.parsed(
+            remote.ask("POST", "/v1/restore/config", headers=headers, body=body, idempotent=True)
+        )
     except RemoteError as error:
         if error.document["code"] != "NOROUTE":
             raise

@@ -14,6 +14,8 @@ from typing import Protocol
 
 Mutex = threading.Lock
 """A lock for state that is shared with a worker. It costs some 50 ns without contention."""
+Flag = threading.Event
+"""A flag that one thread sets, and for which other threads wait with a timeout."""
 
 Work = Callable[[], object]
 Done = Callable[[OSError | None], None]

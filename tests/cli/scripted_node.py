@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import base64
 import json
+import socket
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ class Asked:
     path: str
     headers: dict[str, str]
     body: bytes
+    client_port: int = 0
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -28,13 +30,17 @@ class Asked:
 
 @dataclass
 class Answer:
-    """What to send: a document, or raw bytes and headers; ``cut`` closes the connection in its place."""
+    """What to send: a document, or raw bytes and headers; ``cut`` closes the connection in its place.
+
+    ``raw`` is sent in place of a response, and then the connection is closed.
+    """
 
     status: int = 200
     document: Any = None
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes = b""
     cut: bool = False
+    raw: bytes = b""
 
 
 Script = Callable[[Asked], Answer]
@@ -46,17 +52,29 @@ class ScriptedNode:
     def __init__(self) -> None:
         self.asked: list[Asked] = []
         self.answers: dict[tuple[str, str], list[Answer] | Script] = {}
+        self.keeps_alive = False
+        self.closed = threading.Semaphore(0)
+        """Released for each connection that has been closed."""
         node = self
 
         class Handler(BaseHTTPRequestHandler):
+            def setup(self) -> None:
+                super().setup()
+                if node.keeps_alive:
+                    self.protocol_version = "HTTP/1.1"
+                    self.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
             def handle_any(self) -> None:
                 length = int(self.headers.get("Content-Length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                asked = Asked(self.command, self.path, headers, self.rfile.read(length))
+                asked = Asked(
+                    self.command, self.path, headers, self.rfile.read(length), self.client_address[1]
+                )
                 node.asked.append(asked)
                 answer = node.answer(asked)
-                self.close_connection = True
-                if answer.cut:
+                if answer.cut or answer.raw:
+                    self.close_connection = True
+                    self.wfile.write(answer.raw)
                     return
                 body = answer.body if answer.document is None else json.dumps(answer.document).encode()
                 self.send_response(answer.status)
@@ -71,7 +89,12 @@ class ScriptedNode:
             def log_message(self, format: str, *arguments: object) -> None:
                 """Nothing: the test looks at ``asked``."""
 
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        class Server(ThreadingHTTPServer):
+            def close_request(self, request: Any) -> None:
+                super().close_request(request)
+                node.closed.release()
+
+        self._server = Server(("127.0.0.1", 0), Handler)
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,))
         self._thread.start()
 

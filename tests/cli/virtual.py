@@ -42,15 +42,15 @@ def sadik(
     """
     requests: SimpleQueue[Any] = SimpleQueue()
 
-    def exchange(
-        remote: Remote, method: str, target: str, headers: Any, body: Any, timeout_s: Any
-    ) -> HttpReply:
+    def exchange(remote: Remote, request: Any) -> HttpReply:
+        method, target, headers, body, *_ = request
         if remote.address.host not in (["balancer"] if balancer else nodes.lives):
             raise remote._failure("UNREACHABLE", "cannot be reached", None)
         future: Future[HttpReply] = Future()
         node = balancer() if balancer else remote.address.host
         requests.put((future, node, method, target, {**remote._headers, **headers}, body))
         answer = future.result()
+        remote._pool.answered.add(remote.address)
         if answer.status >= 400:
             raise remote._problem(answer.status, answer.body, method)
         return answer
