@@ -38,6 +38,7 @@ from sadik.features.operations.administration import Administration
 from sadik.features.operations.bucket_changes import BucketChanges
 from sadik.features.operations.rebalancing import MoveOverview
 from sadik.features.operations.status_documents import StatusDocuments
+from sadik.features.operations.stop_claims import StopClaims
 from sadik.features.transactions.calls import CommandForwarder
 from sadik.features.transactions.interface import Replication
 from sadik.features.transactions.quorum import QuorumReplication
@@ -194,6 +195,7 @@ class FullNode(Node):
         self.about = StatusDocuments(self)
         self.administration = Administration(
             overview=MoveOverview(members=members, moves=self.moves, peers=peers, timeout_ms=timeout_ms),
+            stops=StopClaims(peers, members.present, self.clock),
             members=members,
             about=self.about,
             peers=peers,

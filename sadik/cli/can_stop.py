@@ -35,8 +35,8 @@ _TRANSIENT_CODES: Final = ("UNREACHABLE", "TIMEOUT", "LOST", Overloaded.code)
 @click.option(
     "--terminating",
     is_flag=True,
-    help="For stop hooks: announce that NODE will be stopped anyway. The wait ends once all running nodes "
-    "have announced that. Implies --allow-outage. The contacted node must be NODE.",
+    help="For stop hooks: announce that NODE will be stopped anyway. Concurrent hooks take turns, until "
+    "all running nodes have announced that. Implies --allow-outage. The contacted node must be NODE.",
 )
 @click.pass_obj
 def can_stop(
@@ -44,9 +44,10 @@ def can_stop(
 ) -> int:
     """Check whether every bucket keeps its quorums if NODE stops now.
 
-    A replica does not count towards a quorum while it is down, catching up on missed writes, or being
-    rebalanced. If stopping NODE is unsafe, the command prints the reason. It exits with 1 while waiting can
-    improve the outcome, and with 4 if it cannot, as with w=3 on three nodes or with a single node.
+    A replica does not count towards a quorum while it is down, catching up on missed writes, being
+    rebalanced, or cleared to stop by --terminating. If stopping NODE is unsafe, the command prints the
+    reason. It exits with 1 while waiting can improve the outcome, and with 4 if it cannot, as with w=3 on
+    three nodes or with a single node.
     """
     if timeout_ms and not wait:
         raise click.UsageError("--timeout-ms goes only with --wait")

@@ -124,6 +124,8 @@ class Kind(IntEnum):
     """
     PROCESS = 56
     """An operator's command for a process of the same node (``features/processes/local_processes.py``)."""
+    STOP_CLAIM = 58
+    """Asks whether the receiver is about to stop (``features/operations/stop_claims.py``)."""
     CLOCK = 59
     """Asks for the receiver's latest stamp (``features/collections/clocks.py``)."""
     PAUSE = 60

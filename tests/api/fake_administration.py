@@ -122,7 +122,9 @@ class FakeAdministration:
             "marks": [{"time_ms": 1_700_000_000_000, "kind": "down", "name": "n2"}],
         }
 
-    def can_stop(self, node: str, overview: dict[str, Any], names_buckets: bool = True) -> dict[str, Any]:
+    async def can_stop(
+        self, node: str, overview: dict[str, Any], names_buckets: bool = True, *, is_terminating: bool = False
+    ) -> dict[str, Any]:
         self._fail()
         self.orders.append(("can_stop", node))
         return {"node": node or "n1", "can_stop": True}

@@ -45,6 +45,7 @@ from tests.node.purging import test_proofs
 from tests.node.rebalancing import test_moves_of_buckets
 from tests.sim import test_doctor, test_one_cluster, test_one_cluster_moves
 from tests.sim.programs import test_operations
+from tests.slow_links import test_stop_hooks
 
 _STORIES = {
     name: value
@@ -86,6 +87,7 @@ _CLAIMS = _STORIES | {
         test_endings,
         test_last_copy,
         test_rare_states,
+        test_stop_hooks,
     )
     for name, value in vars(module).items()
 }

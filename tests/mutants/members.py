@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from sadik.comms.dial import ForeignCallers
+from sadik.features.operations.stop_claims import StopClaims
+from sadik.ids import NodeId
 from sadik.members import proof_record
 from sadik.members.commits import Commits
 from sadik.members.levels import MemberLevels
@@ -113,3 +115,15 @@ def a_grown_cluster_forgets_the_purges_of_its_first_node() -> Iterator[None]:
 
 
 MUTANTS = [value for value in globals().values() if type(value).__name__ == "Mutant"]
+
+
+@mutant("rolling restarts", claims=("test_simultaneous_hooks_clear_as_many_nodes_as_the_quorums_allow",))
+def stop_hooks_ignore_claims() -> Iterator[None]:
+    """A hook counts only the nodes that are cleared already, so hooks that start together all pass."""
+    stopping = StopClaims.stopping
+
+    def only_cleared(self: StopClaims, terminating: Any, claims_below: Any = None) -> Any:
+        return stopping(self, terminating, NodeId(""))
+
+    with replaced(StopClaims, "stopping", only_cleared):
+        yield

@@ -45,6 +45,7 @@ KINDS = {kind for kind in Kind if kind > frames.CONTROL_KINDS_MAX}
 UNUSED = (
     *(Kind.WRITE, Kind.STEP, Kind.HISTORY, Kind.STOPPING, Kind.PROCESS, Kind.CLOCK, Kind.PROOF),
     *(Kind.REDIRECT, Kind.INVALIDATE, Kind.CLUSTER_PORT, Kind.OWNER, Kind.WATCH, Kind.WAKE),
+    Kind.STOP_CLAIM,
 )
 """Kinds that this cluster sends rarely or never. They are sent with the payloads of other kinds."""
 UNUSED_SHARE = 0.02

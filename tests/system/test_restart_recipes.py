@@ -156,6 +156,24 @@ def test_the_hook_waits_for_a_restarting_pod_but_not_when_all_pods_are_deleted(d
             one.kill(), other.kill()
 
 
+def test_the_hooks_of_two_deleted_pods_take_turns(deployment):
+    assert deployment.sadik("can-stop", "n3", "--wait") == 0
+    first, second, _ = deployment.nodes
+    with deployment.hook(first) as one, deployment.hook(second) as other:
+        try:
+            wait_until(lambda: 0 in (one.poll(), other.poll()), 60, "a hook passes")
+            node, waiting = (first, other) if one.poll() == 0 else (second, one)
+            assert any(line.endswith(f"; {node.name} has been cleared to stop\n") for line in waiting.stderr)
+            assert deployment.sadik("can-stop", "n3") == 1
+            assert node.stop() == 0
+            assert any(re.search(f"; {node.name} is (down|starting)", line) for line in waiting.stderr)
+            node.start()
+            assert waiting.wait(60) == 0
+            assert waiting.stdout.read().endswith("can be stopped\n")
+        finally:
+            one.kill(), other.kill()
+
+
 def test_only_operators_announce_a_stop_and_the_name_is_verified(tmp_path, start_node, capsys):
     authority = Authority(tmp_path)
     (secret := tmp_path / "secret").write_text("0123456789abcdef")

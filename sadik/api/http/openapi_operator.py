@@ -64,8 +64,9 @@ def paths() -> Json:
                 "in": "query",
                 "schema": {"type": "integer", "enum": [1]},
                 "description": "Announces for 15 seconds that the node that answers will be stopped anyway. "
-                "Once all running nodes have announced that, a refusal is permanent. Needs the permission to "
-                "administer the cluster.",
+                "Once all running nodes have announced that, a refusal is permanent. After a 200 or a "
+                "permanent refusal, all checks count the node as stopping for 60 seconds. Needs the "
+                "permission to administer the cluster.",
             },
         ],
         "responses": responses("It may be stopped.", "CanStop", *_READ_ERRORS),

@@ -200,7 +200,9 @@ async def can_stop(
             raise InvalidRequest(f"this is {document['node']}: ask {node} itself when it is terminating")
         overview.note_terminating()
     try:
-        return administration.can_stop(node, document, user.may(Right.READ_ALL))
+        return await administration.can_stop(
+            node, document, user.may(Right.READ_ALL), is_terminating=is_terminating
+        )
     except UnsafeStop as error:
         members = {"outcome": "refused", "permanent": error.is_permanent}
         raise ProblemError(503, error.code, str(error), members=members) from None

@@ -22,7 +22,8 @@ from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whol
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.features.operations.rebalancing import MoveOverview
 from sadik.features.operations.status_documents import StatusDocuments
-from sadik.features.operations.stop_check import UnsafeStop, absences, are_all_terminating, losses, non_voters
+from sadik.features.operations.stop_check import UnsafeStop, absences, losses, non_voters, terminating_nodes
+from sadik.features.operations.stop_claims import StopClaims
 from sadik.features.processes import whole_nodes
 from sadik.features.processes.local_processes import LocalProcesses
 from sadik.ids import NodeId, node_of, process_name
@@ -64,6 +65,7 @@ class Administration:
         hints: HintStore,
         exchange: Exchanges,
         overview: MoveOverview,
+        stops: StopClaims,
         wait_hints: Callable[[float], Awaitable[bool]],
         sync_layout: Callable[[], Awaitable[None]],
         passed_over: Callable[[], Mapping[NodeId, str]],
@@ -81,6 +83,7 @@ class Administration:
         self._hints = hints
         self._exchange = exchange
         self._overview = overview
+        self._stops = stops
         self.moves = overview.document
         self.moves_of = overview.document_of
         self.limit_moves = overview.limit
@@ -250,20 +253,37 @@ class Administration:
         await self._sync_layout()
         return self.layout()
 
-    def can_stop(self, node: str, overview: dict[str, Any], names_buckets: bool = True) -> dict[str, Any]:
+    async def can_stop(
+        self, node: str, overview: dict[str, Any], names_buckets: bool = True, *, is_terminating: bool = False
+    ) -> dict[str, Any]:
         """Check whether a node may be stopped now, given a recent overview of the cluster.
 
         Args:
             node: Empty for this one.
             names_buckets: False for a user who may not read all buckets.
+            is_terminating: ``node`` is this one, and stops after a success or a permanent refusal. The checks
+                of other nodes then count it as stopping.
         Raises:
             InvalidRequest: It is no member.
             UnsafeStop: Some bucket would lose a quorum.
         """
         name = NodeId(node or node_of(self._members.me))
-        present = self._members.present()
-        if name not in present:
+        if name not in self._members.present():
             raise InvalidRequest(f"node {name} is no member of the cluster")
+        check = partial(self._check_stop, name, overview, names_buckets)
+        if is_terminating:
+            refusal = await self._stops.acquire(check, terminating_nodes(overview))
+        else:
+            refusal = check(await self._stops.stopping(terminating_nodes(overview)))
+        if refusal:
+            raise refusal
+        return {"node": name, "can_stop": True}
+
+    def _check_stop(
+        self, name: NodeId, overview: dict[str, Any], names_buckets: bool, stopping: Mapping[NodeId, str]
+    ) -> UnsafeStop | None:
+        """Return the reason why a node must not stop together with the processes ``stopping``, if any."""
+        present = self._members.present()
         members = [one for one in self._members.members() if one["node"] in present]
         down, behind = absences(members, overview, self._peers.limits.extra_ms())
         not_voting, view, topology = non_voters(overview), self._members.view, self._topology()
@@ -276,28 +296,33 @@ class Administration:
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
         buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
         buckets = buckets or {b"0": BucketProperties()}
+        up, broken = present - down.keys(), topology.broken
         found = partial(
-            losses, name, layout, present - down.keys(), behind, buckets.items(), not_voting, topology.broken
+            losses, name, layout, up, behind, buckets.items(), not_voting, broken, also_stopping=stopping
         )
         lost = [
             f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
             for bucket, what in islice(found(), _LOSSES_SHOWN)
         ]
         if not lost:
-            return {"node": name, "can_stop": True}
+            return None
         outcome = f"stopping {name} leaves {', '.join(lost)}"
         if layout.is_settled and not any(found(only_temporary=True)):
-            raise UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
-        reasons = not_voting | down | behind
-        causes = [reason for other, reason in reasons.items() if name not in (other, node_of(other))]
-        links = sorted(" and ".join(sorted(ends)) for ends in topology.broken)
+            return UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
+        reasons = not_voting | down | behind | {other: stopping[other] for other in sorted(up & {*stopping})}
+        causes = [
+            *dict.fromkeys(why for other, why in reasons.items() if name not in (other, node_of(other)))
+        ]
+        links = sorted(" and ".join(sorted(ends)) for ends in broken)
         causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
         if not layout.is_settled:
             causes.append("rebalancing is in progress")
         running = [NodeId(one["node"]) for one in members if one["state"] == "alive"]
-        if is_shutdown := are_all_terminating([*running, *topology.indirect], overview):
+        if is_shutdown := terminating_nodes(overview).issuperset(
+            map(node_of, [*running, *topology.indirect])
+        ):
             causes.append("all running nodes are terminating")
-        raise UnsafeStop("; ".join([outcome, *causes]), is_permanent=is_shutdown)
+        return UnsafeStop("; ".join([outcome, *causes]), is_permanent=is_shutdown)
 
     def _named(self, bucket: bytes) -> str:
         """Name a bucket for a message, with the number of buckets that have the same properties."""

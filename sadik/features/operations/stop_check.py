@@ -10,6 +10,7 @@ Only a quorum that the stop makes worse counts:
   up to date, because a witness completes the quorum. A site with one replica is served by another site.
 * **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
 * **Links.** Each remaining node must keep these quorums among the nodes that it has a working link to.
+* **Concurrent stops.** Other nodes that are about to stop (``stop_claims.py``) count as stopping with it.
 
 A loss is *permanent* if it is no worse than with all nodes up and up to date, as with W=3 on three nodes.
 """
@@ -107,10 +108,9 @@ def non_voters(overview: Mapping[str, Any]) -> dict[NodeId, str]:
     }
 
 
-def are_all_terminating(running: Iterable[NodeId], overview: Mapping[str, Any]) -> bool:
-    """True if every running node is about to be stopped, as when all pods are deleted at once."""
-    reports = {one["node"]: one["report"] or {} for one in overview["nodes"]}
-    return all(reports.get(node_of(name), {}).get("is_terminating") for name in running)
+def terminating_nodes(overview: Mapping[str, Any]) -> set[NodeId]:
+    """The nodes whose stop hooks have announced that they will be stopped."""
+    return {one["node"] for one in overview["nodes"] if (one["report"] or {}).get("is_terminating")}
 
 
 def losses(
@@ -122,6 +122,7 @@ def losses(
     not_voting: Collection[NodeId] = (),
     broken: Collection[frozenset[NodeId]] = (),
     *,
+    also_stopping: Collection[NodeId] = (),
     only_temporary: bool = False,
 ) -> Iterator[tuple[bytes, str]]:
     """Yield each bucket that would lose a quorum if ``node`` stopped, with a text on the remainder.
@@ -133,21 +134,25 @@ def losses(
         buckets: Names and properties. A name matters only where the layout changes the bucket's N.
         not_voting: Further nodes that lack writes of exact buckets.
         broken: The two ends of each link that is down or refused.
+        also_stopping: Other processes that stop at the same time. They matter only if ``node`` is up.
         only_temporary: Leave out the permanent losses.
     Cost: for each distinct set of reachable nodes, two views of the layout (1 ms each for 1024 partitions and
         5 nodes) and 0.1 ms for each bucket.
     """
     stopping = {name for name in layout.everybody if node in (name, node_of(name))}
+    # Counting the others as down already would hide a loss that they cause together with this node.
+    gone = stopping if stopping.isdisjoint(up) else stopping.union(also_stopping)
     reachable = [
         frozenset(up).difference(*(ends - {name} for ends in broken if name in ends))
-        for name in sorted({*up} - stopping)
+        for name in sorted({*up} - gone)
     ]
     unharmed = dict(buckets)
     at_best = dict(
         _quorums(stopping, layout, layout.everybody, (), unharmed.items() if only_temporary else ())
     )
+    behind, not_voting = {*behind} - stopping, {*not_voting} - stopping
     for nodes in dict.fromkeys([frozenset(up), *reachable]):
-        for bucket, quorums in _quorums(stopping, layout, nodes, behind, [*unharmed.items()], not_voting):
+        for bucket, quorums in _quorums(gone, layout, nodes, behind, [*unharmed.items()], not_voting):
             best = [one.after for one in at_best[bucket]] if only_temporary else [None] * len(quorums)
             if reason := next(filter(None, map(_describe_loss, quorums, best)), ""):
                 del unharmed[bucket]
@@ -165,8 +170,7 @@ def _quorums(
     """Yield the requirements of each bucket, for a node that reaches exactly the nodes ``up``."""
     now, then = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
     of_plain, of_exact = (
-        [_up_to_date(view, lacking - stopping) for view in (now, then)]
-        for lacking in ({*behind}, {*behind, *not_voting})
+        [_up_to_date(view, lacking) for view in (now, then)] for lacking in (behind, {*behind, *not_voting})
     )
     for name, properties in buckets:
         whole_now, whole_then = of_exact if properties.consistent else of_plain

@@ -26,7 +26,7 @@ async def operated(count, **options):
 
         async def refusal(name, at):
             try:
-                nodes.node(at).administration.can_stop(name, await overviews[at].document())
+                await nodes.node(at).administration.can_stop(name, await overviews[at].document())
             except Unavailable as error:
                 return str(error)
             return ""

@@ -32,7 +32,7 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
             each = {it["node"]: it["report"]["status"]["keys"] for it in nodes["n1"]["processes"]}
             assert (each, document["total"]["keys"]) == (held(one, "n1"), len(KEYS))
             assert [part["node"] for part in document["moves"]["nodes"]] == [*nodes]
-            assert asked.can_stop("", await current()) == {"node": "n2", "can_stop": True}
+            assert await asked.can_stop("", await current()) == {"node": "n2", "can_stop": True}
 
             one.node("n2").administration.processes.waits = "n4 cannot be reached"
             made["n1~3"].stop()
@@ -42,9 +42,9 @@ def test_a_node_has_one_entry_whose_report_adds_up_its_processes() -> None:
                 "Node n1 is missing 1 of its 3 processes: n1~3",
                 "Node n2 is waiting to change its process count: n4 cannot be reached",
             ]
-            assert asked.can_stop("n1", await current())["can_stop"]
+            assert (await asked.can_stop("n1", await current()))["can_stop"]
             with pytest.raises(Unavailable, match=r"1 live replica in 5 of 16 partitions .*; n1~3 is down"):
-                asked.can_stop("n2", await current())
+                await asked.can_stop("n2", await current())
             for overview in made.values():
                 overview.stop()
 
@@ -61,7 +61,7 @@ def test_a_single_node_is_no_warning_and_may_not_stop() -> None:
             await one.pass_s(5)
             assert texts(await current()) == []
             with pytest.raises(Unavailable, match=r"0 with 0 live replicas \(it needs 1\), even with all"):
-                asked.can_stop("n1", await current())
+                await asked.can_stop("n1", await current())
             for overview in made.values():
                 overview.stop()
 

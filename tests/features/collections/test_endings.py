@@ -55,7 +55,7 @@ async def can_stop(nodes: Nodes, name: str) -> bool:
         if not hasattr(life, "overview"):
             life.overview = overview_of(nodes, other).document
     try:
-        nodes.node(name).administration.can_stop(name, await nodes.lives[name].overview())
+        await nodes.node(name).administration.can_stop(name, await nodes.lives[name].overview())
     except Unavailable:
         return False
     return True

@@ -122,7 +122,7 @@ def test_can_stop_counts_only_primaries_that_vote():
 
             async def refusal():
                 try:
-                    administration.can_stop(first, await made["n1"].document())
+                    await administration.can_stop(first, await made["n1"].document())
                 except Unavailable as error:
                     return str(error)
                 return ""

@@ -33,6 +33,16 @@ def lost(
     return dict(losses(names[node], layout, up, late, [(b"b", bucket)])).get(b"b", "")
 
 
+def test_nodes_that_stop_together_count_as_one_stop() -> None:
+    """If the others counted as down already, the last of them would seem to make nothing worse."""
+    layout = layout_of(nodes_of(3))
+    node, *others = names = layout.everybody
+    buckets = [(b"b", BucketProperties(w=1, r=1))]
+    assert not dict(losses(node, layout, names, (), buckets, also_stopping=others[:1]))
+    assert dict(losses(node, layout, names, (), buckets, also_stopping=others))
+    assert not dict(losses(node, layout, others, (), buckets, also_stopping=others)), "it is down already"
+
+
 def test_who_takes_part_is_told_by_reports() -> None:
     """A node that is up may still refuse writes, or lack what others have acknowledged."""
     report = {
