@@ -16,9 +16,8 @@ ALLOWED = (
     "feast is not installed",
     "musl-gcc is not installed",
     "could not import 'kubernetes_validate'*",
-    # A container may lack systemd and the right to mount.
-    "systemctl is not installed",
-    "systemd-analyze is not installed",
+    # A container may lack the permission to mount, and CI may not run as root.
+    "only root can change a file's owner",
     "mounting is not permitted",
     # A registry is out of reach. That says nothing about the change.
     "a library cannot be fetched: *",

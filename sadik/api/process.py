@@ -187,6 +187,7 @@ async def assemble(
         cleanup.push_async_callback(drained)
     http: HttpServer | None = None
     if with_http:
+        file_access = FileAccessCheck(config, node.store.cold_reads, worker, clock)
         overview = OverviewService(
             node,
             clock=clock,
@@ -197,7 +198,7 @@ async def assemble(
             certificate_ends_ms=lambda: certificates.expires_s * 1000 if certificates else None,
             cluster_port=resp.cluster,
             full_quotas=quotas.full,
-            file_access=FileAccessCheck(config, worker, clock) if isinstance(files, SystemFiles) else None,
+            file_access=file_access if isinstance(files, SystemFiles) else None,
         )
         whole_node.serve(node.administration, node.about, registry)
         cleanup.callback(overview.stop)

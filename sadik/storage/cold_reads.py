@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache
+from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache, ProbeProblem
 from sadik.env.worker import Done, Work
 from sadik.kernels.buffers import Buffer
 
@@ -114,11 +114,13 @@ class ColdReads:
     Args:
         segments: Gives the residency of each segment.
         check: ``Keydir.check_cached``.
+        paths: Gives the path of each segment, on any thread.
     Attributes:
         defers: Reads raise ``ColdRead`` instead of waiting for the disk.
         missing: The cold data that the engine's current call has met.
         is_active: A read has met cold records in the last second or two.
         fetched: The number of records that were fetched since the start.
+        probe_problem: The result of the last ``check_probe``.
     """
 
     def __init__(
@@ -126,12 +128,14 @@ class ColdReads:
         page_cache: PageCache | None = None,
         segments: Callable[[], Collection[Residency]] = tuple,
         check: Callable[[Buffer], None] = lambda digests: None,
+        paths: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self.page_cache = page_cache or PageCache()
         self.defers = self.is_active = False
         self.missing: ColdRead | None = None
         self.fetched = 0
-        self._segments, self._check = segments, check
+        self.probe_problem: ProbeProblem | None = None
+        self._segments, self._check, self._paths = segments, check, paths
         self._compute: Callable[[Work, Done], None] | None = None
         self._queue: list[tuple[ColdRead, Callable[[None], object]]] = []
         self._running = 0
@@ -141,6 +145,19 @@ class ColdReads:
 
     def start(self, compute: Callable[[Work, Done], None]) -> None:
         self._compute = compute
+        self.check_probe()
+
+    def check_probe(self) -> None:
+        """Test whether the system reveals which pages are cached, and log when it stops. Runs on any thread.
+
+        Does nothing before ``start``, because no read is deferred then. Cost: about 40 us per segment.
+        """
+        if self._compute is None:
+            return
+        problem = next(filter(None, map(self.page_cache.probe_problem, self._paths())), None)
+        if problem and not self.probe_problem:
+            _logger.warning("disk reads block all clients of this node, because %s. %s", *problem)
+        self.probe_problem = problem
 
     def stop(self) -> None:
         """End deferring. The callbacks of unfinished fetches are never called."""

@@ -129,6 +129,7 @@ class Log:
             getattr(files, "page_cache", None),
             lambda: [made.residency for made in self.segments.values()],
             lambda digests: self.index.check_cached(digests),
+            lambda: [made.path for made in list(self.segments.values())],
         )
         self.system: dict[bytes, SystemValue] = {}
         self.run = int.from_bytes(entropy.random_bytes(4), "little")
@@ -288,6 +289,9 @@ class Log:
             size=size,
         )
         self.segments[handle] = made
+        if len(self.segments) == 1:
+            # A new log had no file to test when its node started.
+            self.cold_reads.check_probe()
         return made
 
     def end_of(self, made: Segment) -> int:

@@ -10,6 +10,7 @@ import pytest
 
 from sadik.errors import Unavailable
 from sadik.sim.nodes.roots import merkle_roots
+from sadik.sim.runtime.files import SimPageCache
 from sadik.storage import cold_reads
 from tests.commands.nodes import BUCKETS, OK, WAYS, Error, done, serving
 from tests.node.cluster import BUCKET, run
@@ -19,7 +20,7 @@ PADDING = "." * 5000
 """With this, no two values share all their blocks."""
 
 
-class SlowDisk:
+class SlowDisk(SimPageCache):
     """The page cache of one node. ``blocked`` counts the reads in which the event loop would have waited."""
 
     def __init__(self, life, loop):

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import numpy as np
 
-from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS
+from sadik.env.page_cache import BLOCK_BYTES, WINDOW_BLOCKS, PageCache
 from sadik.storage.cold_reads import ColdReads, Residency
 
 SEGMENTS, BLOCKS = 3, 200
 
 
-class Disk:
+class Disk(PageCache):
     """Segments with their page cache. The digest of a record is the number of its first block.
 
     Attributes:

@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
-from sadik.env.page_cache import BLOCK_BYTES
+from sadik.env.page_cache import BLOCK_BYTES, PageCache, ProbeProblem
 from sadik.storage import cold_reads
-from sadik.storage.cold_reads import ColdRead
+from sadik.storage.cold_reads import ColdRead, ColdReads
 from tests.storage.cold_disk import BLOCKS, SEGMENTS, Disk, digests_of
 
 SECOND = 1_000_000_000
@@ -166,3 +166,28 @@ def test_bitmaps_expire_in_turn_and_all_at_once_after_a_fault_or_a_cold_read(mon
     disk.drain()
     states = [(disk.reads.is_active, len(expired(count * SECOND, 1))) for count in range(5, 8)]
     assert states == [(True, 3), (True, 3), (False, 1)]
+
+
+def test_a_probe_problem_is_logged_when_it_begins_and_forgotten_when_it_ends(caplog):
+    problem = ProbeProblem("a cause", "A remedy")
+    problems = {"first": None, "second": problem}
+
+    class Cache(PageCache):
+        probe_problem = staticmethod(problems.get)
+
+    reads = ColdReads(Cache(), paths=problems.keys)
+    reads.start(print)
+    assert reads.probe_problem == problem
+    reads.check_probe()
+    del problems["second"]
+    reads.check_probe()
+    assert reads.probe_problem is None
+    assert caplog.messages == ["disk reads block all clients of this node, because a cause. A remedy"]
+
+
+@pytest.mark.parametrize("size", [0, BLOCK_BYTES, 3 << 20])
+def test_the_probe_is_trusted_for_a_cached_file_and_for_a_deleted_one(tmp_path, size):
+    (path := tmp_path / "segment").write_bytes(bytes(size))
+    assert PageCache().probe_problem(str(path)) is None
+    path.unlink()
+    assert PageCache().probe_problem(str(path)) is None

@@ -44,6 +44,8 @@ START_TIMEOUT_S = 120.0
 """A start is a second of work, of which a machine that does much else may make a minute."""
 FORM_TIMEOUT_S = 30.0
 HTTP_TIMEOUT_S = 60.0
+UNPRIVILEGED = () if os.geteuid() else ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
+"""A wrapper that subjects even root to file permissions."""
 
 Found = TypeVar("Found")
 

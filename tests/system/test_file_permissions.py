@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from sadik.cli.node import EXIT_STORAGE
-from tests.system.cluster_harness import ClusterNode, free_ports, wait_until
+from tests.system.cluster_harness import UNPRIVILEGED, ClusterNode, free_ports, wait_until
 from tests.system.processes import options
 
 pytestmark = pytest.mark.deep
-
-UNPRIVILEGED = () if os.geteuid() else ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""Finds the files that a running node could not open at its next start, for the doctor.
+"""Checks a running node's access to its files for the doctor: permissions, and the page cache probe.
 
-Open files and memory maps survive a chown or chmod, so the node itself notices nothing. The check opens no
-file, because closing one would drop the POSIX locks that an engine holds on it.
+Open files and memory maps survive a chown or chmod, so the node itself notices nothing. The check of
+permissions opens no file, because closing one would drop the POSIX locks that an engine holds on it.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from typing import Final
 from sadik.api.overview.buckets import Findings
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock
+from sadik.env.page_cache import ProbeProblem
 from sadik.env.worker import Worker
 from sadik.features.processes import process_directories
 from sadik.ids import NodeId, node_of
 from sadik.node import identity
+from sadik.storage.cold_reads import ColdReads
 from sadik.storage.installed import HINTS
 from sadik.storage.log_directory import FORMAT_FILE, PERMISSIONS_ADVICE
 from sadik.storage.manifest import MANIFEST_FILE
@@ -70,10 +72,10 @@ def _needed_files(directory: str, engine: str) -> Iterator[tuple[str, int]]:
 
 
 class FileAccessCheck:
-    """Runs ``inaccessible_files`` in a thread, and only when a report is requested."""
+    """Runs ``inaccessible_files`` and ``ColdReads.check_probe`` in a thread, when a report is requested."""
 
-    def __init__(self, config: NodeConfig, worker: Worker, clock: Clock) -> None:
-        self._config, self._worker, self._clock = config, worker, clock
+    def __init__(self, config: NodeConfig, cold_reads: ColdReads, worker: Worker, clock: Clock) -> None:
+        self._config, self._cold_reads, self._worker, self._clock = config, cold_reads, worker, clock
         self._paths: list[str] = []
         self._due_ns = 0
         self._running: asyncio.Future[None] | None = None
@@ -93,6 +95,7 @@ class FileAccessCheck:
         began_ns = self._clock.monotonic_ns()
         found = inaccessible_files(self._config.data_directory, self._config.storage.engine)
         self._paths = list(islice(found, 2))
+        self._cold_reads.check_probe()
         took_ns = self._clock.monotonic_ns() - began_ns
         self._due_ns = began_ns + min(_INTERVAL_FACTOR * took_ns, _INTERVAL_MAX_NS)
 
@@ -112,3 +115,10 @@ def file_access_findings(paths: Mapping[NodeId, Sequence[str]]) -> Findings:
             more = " and other files" if len(found) > 1 else ""
             text = f"Node {name} would fail to restart: it has no permission to open {found[0]}{more}"
             yield "warning", text, PERMISSIONS_ADVICE
+
+
+def probe_findings(problems: Mapping[NodeId, ProbeProblem | None]) -> Findings:
+    """Report each node once that cannot tell which of its records are in the page cache."""
+    by_node = {node_of(process): problem for process, problem in problems.items() if problem}
+    for name, (cause, advice) in by_node.items():
+        yield "warning", f"Disk reads block all clients of node {name}, because {cause}", advice

@@ -24,7 +24,7 @@ from sadik.api.overview.buckets import (
     together_of,
 )
 from sadik.api.overview.events import events_of
-from sadik.api.overview.file_access import FileAccessCheck, file_access_findings
+from sadik.api.overview.file_access import FileAccessCheck, file_access_findings, probe_findings
 from sadik.api.overview.history import RecentHistory
 from sadik.api.overview.keys import keys_of
 from sadik.api.overview.links import broken_links
@@ -189,6 +189,7 @@ class OverviewService:
                     *cluster_refusals(self._node, self._full_quotas()),
                     *node_refusals(by_name, limits.clock_offset_max_ms),
                     *file_access_findings({name: one.inaccessible_files for name, one in by_name.items()}),
+                    *probe_findings({name: report.probe_problem for name, report in by_name.items()}),
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
                     *conflict_findings(self._node),

@@ -17,6 +17,7 @@ from sadik.api.overview.recent import CounterSampler, RecentLoad
 from sadik.api.overview.usage import BucketUsage, QueueLength, largest_buckets, longest_queues
 from sadik.api.resp.cluster_port import ClusterPort
 from sadik.config import NodeConfig
+from sadik.env.page_cache import ProbeProblem
 from sadik.env.platforms import count_open_files, resident_bytes
 from sadik.features.consistent.report import RoleSummary, SalvagedPartitions, losses_of, summarize_roles
 from sadik.features.conversions.driver import ConversionProgress
@@ -105,6 +106,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         foreign_callers: ``ForeignCallers.recent``.
         has_unknown_losses: Its log has lost records whose keys are unknown.
         inaccessible_files: ``FileAccessCheck.paths``.
+        probe_problem: ``ColdReads.probe_problem``.
         is_terminating: See ``OverviewService.note_terminating``.
         buckets, queues: Its largest ones.
     """
@@ -155,6 +157,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     foreign_callers: list[str] = []
     has_unknown_losses: bool = False
     inaccessible_files: list[str] = []
+    probe_problem: ProbeProblem | None = None
 
     def __post_init__(self) -> None:
         """Raise ValidationError if a nested document lacks a field that the overview needs."""
@@ -210,6 +213,7 @@ def report(
         foreign_callers=node.transport.foreign_callers.recent(),
         has_unknown_losses=node.engine.in_doubt,
         inaccessible_files=list(inaccessible_files),
+        probe_problem=node.store.cold_reads.probe_problem,
         is_terminating=is_terminating,
         open_files=open_files,
         open_files_max=open_files_max,

@@ -150,6 +150,9 @@ class SimPageCache(PageCache):
     def cached_blocks(self, view: Buffer) -> int:
         return 0 if self.is_small else (1 << WINDOW_BLOCKS) - 1
 
+    def probe_problem(self, path: str) -> None:
+        """A simulated path names no real file."""
+
     def load(self, views: Iterable[Buffer], waits: bool) -> None:
         """Do nothing, because the simulated worker takes the time of the disk."""
 
