@@ -2,14 +2,19 @@
 
 Other nodes, clients and timers can cause a line again and again, for as long as they like. A warning is
 written when it first comes, and then once a minute with the number of those that were left out.
+
+Clients, peers and files also control parts of a line's text. Both formats escape every unprintable character,
+so no text can send commands to a terminal or begin a line of its own.
 """
 
 from __future__ import annotations
 
 import datetime
+import json
 import logging
 import re
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -108,7 +113,7 @@ class _TextFormatter(_Formatter):
         if record.exc_info:
             text += " | " + " | ".join(self.formatException(record.exc_info).splitlines())
         process = f"[{self._process}] " if self._process else ""
-        return f"{when} {record.levelname.lower()} {record.name} {process}{text}"
+        return _printable(f"{when} {record.levelname.lower()} {record.name} {process}{text}")
 
 
 class _JsonFormatter(_Formatter):
@@ -117,8 +122,7 @@ class _JsonFormatter(_Formatter):
             "time": _time(record),
             "level": record.levelname.lower(),
             "logger": record.name,
-            # Bytes of a request that are not UTF-8 come as lone surrogates, which JSON cannot hold.
-            "message": record.getMessage().encode(errors="backslashreplace").decode(),
+            "message": record.getMessage(),
         }
         if self._process:
             event["process"] = self._process
@@ -127,7 +131,9 @@ class _JsonFormatter(_Formatter):
             event["left_out"] = left_out
         if record.exc_info:
             event["exception"] = self.formatException(record.exc_info)
-        return msgspec.json.encode(event).decode()
+        # msgspec's encoder would refuse a lone surrogate, and the line would be lost.
+        line = json.dumps(msgspec.to_builtins(event), ensure_ascii=False, separators=(",", ":"))
+        return _printable(line, _json_escape)
 
 
 class _Handler(logging.Handler):
@@ -184,12 +190,30 @@ def announce(text: str, config: LogConfig, level: int = logging.INFO) -> None:
     if config.format == "json":
         record = logging.LogRecord("sadik.process", level, __file__, 0, text, None, None)
         text = _JsonFormatter(config.process).format(record)
-    standard_streams.tell(f"{text}\n")
+    standard_streams.tell(f"{_printable(text)}\n")
 
 
 def _event(record: logging.LogRecord) -> LogEvent:
-    text = " ".join(record.getMessage().split()).encode(errors="backslashreplace").decode()
+    text = _printable(" ".join(record.getMessage().split()))
     return LogEvent(int(record.created * 1000), record.levelname.lower(), text[:_EVENT_CHARACTERS_MAX])
+
+
+def _python_escape(character: str) -> str:
+    return ascii(character)[1:-1]
+
+
+def _json_escape(character: str) -> str:
+    # Bytes of a request that are not UTF-8 come as lone surrogates, which strict JSON parsers reject.
+    return json.dumps(character.encode(errors="backslashreplace").decode())[1:-1]
+
+
+def _printable(text: str, escape: Callable[[str], str] = _python_escape) -> str:
+    """Replace each unprintable character by its escape sequence."""
+    if text.isprintable():
+        return text
+    return text.translate(
+        {ord(character): escape(character) for character in set(text) if not character.isprintable()}
+    )
 
 
 def _lost_lines(count: int, created: float) -> logging.LogRecord:

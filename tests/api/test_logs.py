@@ -6,11 +6,15 @@ import json
 import logging
 import os
 
+import msgspec
 import pytest
 
-from sadik.api.logs import EQUAL_EVENTS_MAX, EVENTS_MAX, INTERVAL_S, LINES_MAX, configure_logging
+from sadik.api.audit import audited
+from sadik.api.logs import EQUAL_EVENTS_MAX, EVENTS_MAX, INTERVAL_S, LINES_MAX, announce, configure_logging
 from sadik.config import LogConfig
 from sadik.env import standard_streams
+from tests.commands.nodes import serving
+from tests.network import in_virtual_time
 
 log = logging.getLogger("sadik.test")
 
@@ -221,3 +225,37 @@ def test_reader_that_is_gone_and_a_full_disk_are_no_errors(descriptor, monkeypat
     with open("/dev/full", "wb", buffering=0) as full:
         monkeypatch.setattr(standard_streams, "_DESCRIPTOR", full.fileno())
         assert not standard_streams.tell("x\n")
+
+
+CONTROLS = "\x1b[2J\x00\x07\b\t\x7f\x9b\u202e\U000e0001 \r\n\x85\u2028 forged"
+NOT_UTF_8 = "\udcff"
+
+
+@pytest.mark.parametrize("form", ["text", "json"])
+def test_no_text_can_emit_control_characters_or_begin_a_line(output, form):
+    config, text = LogConfig(format=form), CONTROLS + NOT_UTF_8
+    events = configure_logging(config)
+    log.warning("node %s sent nonsense", text)
+    log.error("a request failed", exc_info=ValueError(text))
+    with audited(text, "127.0.0.1:1", f"PUT /v1/buckets/{text}", lambda: {CONTROLS: CONTROLS}):
+        pass
+    announce(text, config)
+    lines = output.text.removesuffix("\n").split("\n")
+    assert len(lines) == 4
+    assert all(line.isprintable() and "forged" in line for line in lines)
+    assert [event.text.isprintable() for event in events] == [True] * 3
+
+
+def test_json_lines_decode_to_the_original_text(output):
+    configure_logging(LogConfig(format="json"))
+    log.warning("%s", f"größe {CONTROLS}{NOT_UTF_8}")
+    assert "größe" in output.text
+    assert msgspec.json.decode(output.text)["message"] == f"größe {CONTROLS}\\udcff"
+
+
+@in_virtual_time
+async def test_script_cannot_write_escape_sequences_to_the_log(output):
+    async with serving(1, "plain") as nodes:
+        script = "redis.log(redis.LOG_WARNING, ARGV[1])"
+        await nodes.caller("n1")("EVAL", script, 0, "größe\x1b[2J\nforged".encode())
+    assert "sadik.lua script: größe\\x1b[2J forged" in output.lines()
