@@ -21,6 +21,7 @@ from sadik.client.session import Session
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.certificates import client_context
 from sadik.env.entropy import Entropy, SystemEntropy
+from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.settings import Address
 
@@ -146,7 +147,7 @@ class Client(Session):
         operation = Operation(self._digest(b""), encode([b"SADIK.BUCKET", *words]), writes=writes)
         await self._cluster.run([operation], self._cluster.deadline(None))
         if operation.failure is not None:
-            raise operation.failure
+            raise copy_error(operation.failure)
         reply = operation.reply
         try:
             return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=dict[str, Any])

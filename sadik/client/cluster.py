@@ -32,6 +32,7 @@ from sadik.client.routes import NodeAddress, Routes
 from sadik.env.backoff import Backoff, jittered_ns
 from sadik.env.entropy import Entropy, random_uint64
 from sadik.env.names import HostNames
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
     InvalidRequest,
     Overloaded,
@@ -321,7 +322,7 @@ class Cluster:
             replies = await pool.exchange(requests, until=until, writes=writes, pipelined=pipelined)
         except InvalidRequest as refused:
             for operation in group:
-                operation.reply, operation.failure = None, refused
+                operation.reply, operation.failure = None, drop_traceback(refused)
             return
         for operation, reply in zip(group, replies, strict=True):
             self._record_reply(operation, reply, until)

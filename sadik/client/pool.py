@@ -12,6 +12,7 @@ from typing import Final
 from sadik.client.connection import Connection, Greeting, Lost, NotReached
 from sadik.client.limits import Limits
 from sadik.env.names import HostNames
+from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest
 from sadik.settings import Address
 
@@ -221,7 +222,7 @@ class Pool:
             raise NotReached(f"{self.address} is not asked any more")
         error = opening.exception()
         if error is not None and not (self._connections and isinstance(error, NotReached | InvalidRequest)):
-            raise error
+            raise copy_error(error) from error
 
     async def _open(self, wanted: int) -> None:
         try:

@@ -30,6 +30,7 @@ from sadik.client.replies import encode
 from sadik.client.types import Counter, Map, Set, SortedSet
 from sadik.client.updates import Only, Update
 from sadik.env.backoff import Backoff
+from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError, SadikError, Unavailable
 from sadik.kernels import digest
 
@@ -445,7 +446,7 @@ def _options(options: Mapping[str, Quorum | None]) -> list[bytes]:
 def _single_result(found: Mapping[Key, _Answer | SadikError]) -> _Answer:
     (answer,) = found.values()
     if isinstance(answer, SadikError):
-        raise answer
+        raise copy_error(answer)
     return answer
 
 

@@ -18,6 +18,7 @@ from sadik.arguments import as_bytes, by_key, several
 from sadik.client.answers import CONDITIONS, MAYBE_APPLIED, Key
 from sadik.client.cluster import Cluster, Operation
 from sadik.client.replies import encode
+from sadik.env.tracebacks import copy_error
 from sadik.errors import InvalidRequest, LimitReached, ProtocolError
 from sadik.kernels import digest
 
@@ -105,7 +106,7 @@ class Handle:
         operation = Operation(self._digest, encode([name, self.key, *arguments]), writes=writes, key=self.key)
         await self._cluster.run([operation], until)
         if operation.failure is not None:
-            raise operation.failure
+            raise copy_error(operation.failure)
         return operation.reply
 
 

@@ -9,6 +9,7 @@ from typing import Final
 from sadik.commands.replies import is_reply
 from sadik.commands.session import CommandError
 from sadik.commands.values import Encoded, Failure, Reply
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
     ClockError,
     InternalError,
@@ -35,8 +36,9 @@ _NODE_FAULT_CODES: Final = {
 def refusal(failure: SadikError) -> Failure:
     """The error reply for an exception. Any error but a ``CommandError`` gets its code as a prefix.
 
-    The reply says so if the write may have been applied.
+    The reply says so if the write may have been applied. It keeps the exception without its traceback.
     """
+    drop_traceback(failure)
     if isinstance(failure, CommandError):
         return Failure(str(failure), failure)
     text = str(failure)

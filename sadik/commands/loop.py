@@ -32,6 +32,7 @@ from sadik.commands.services import Services
 from sadik.commands.session import CommandError
 from sadik.commands.values import NOT_RUN, Failure, Reply, size_of
 from sadik.env.clock import monotonic_ns
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import MemoryFull, Misrouted, SadikError, Unavailable
 from sadik.features.collections.remote_copies import RemoteCopies, SentFingerprints, Unloaded, Unread
 from sadik.features.transactions.calls import RETURNS_MAX, CallsOfClient
@@ -264,7 +265,7 @@ class TransactionLoop:
             elif isinstance(error, MemoryError):
                 job.result = refusal(MemoryFull("the node has no memory for this command; nothing was done"))
             elif isinstance(error, (Interruption, Unloaded, Misrouted, ColdRead)):
-                job.result, job.is_interrupted = error.with_traceback(None), True
+                job.result, job.is_interrupted = drop_traceback(error), True
             else:
                 job.result = reply_of(job.command.name, error)
         if job.disk_waits >= _WAITS_MAX:
@@ -307,6 +308,9 @@ class TransactionLoop:
 
     def _on_answers(self, is_same: bool) -> None:
         copies = self._copies
+        if copies.failed:
+            for failure in copies.failed.values():
+                drop_traceback(failure)
         if monotonic_ns(self._store.clock) >= self._deadline_ns:
             if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
                 # The silent replicas of some keys have taken the time of the other keys.

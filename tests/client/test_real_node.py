@@ -8,10 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from sadik.client import Client, Limits, SyncClient
+from sadik.client import Client, Limits, ManyFailed, SyncClient
 from sadik.client.contexts import covers, seen_by
-from sadik.errors import InvalidContext, InvalidRequest, LimitReached, Unavailable
+from sadik.errors import InvalidContext, InvalidRequest, LimitReached, Unavailable, WrongType
 from tests.client.fake_nodes import until
+from tests.retained import PAYLOAD, raises, retained_payloads
 from tests.system.cluster_harness import ClusterNode, lone_node
 
 pytestmark = pytest.mark.deep
@@ -125,6 +126,44 @@ def test_refusals_are_raised_as_what_they_are(node):
             assert (await client.get("a")).value == b"x"
 
     asyncio.run(story())
+
+
+def test_refused_values_are_freed_without_the_cycle_collector(node):
+    async def story(blocking: SyncClient) -> None:
+        async def put_blocking() -> None:
+            blocking.put("a", PAYLOAD + b".", context=b"nonsense")
+
+        async with Client([address(node)], bucket="freed") as client:
+            await client.put("a", b"x")
+            calls = [
+                (InvalidContext, lambda: client.put("a", PAYLOAD + b".", context=b"nonsense")),
+                (ManyFailed, lambda: client.put_many({"a": PAYLOAD + b"."}, contexts={"a": b"nonsense"})),
+                (WrongType, lambda: client.map("a").set("field", PAYLOAD + b".")),
+                (InvalidRequest, lambda: client.set_properties(resolver=PAYLOAD.decode())),
+                (InvalidContext, put_blocking),
+            ]
+            retained = [await retained_payloads(lambda: raises(kind, call())) for kind, call in calls]  # noqa: B023
+            assert retained == [0] * len(calls)
+
+    with SyncClient([address(node)], bucket="freed") as blocking:
+        asyncio.run(story(blocking))
+
+
+def test_values_for_an_unreachable_node_are_freed_without_the_cycle_collector(tmp_path):
+    async def story(node: ClusterNode) -> None:
+        async with Client([address(node)]) as client:
+            node.kill()
+
+            async def put() -> None:
+                await raises(Unavailable, client.put("a", PAYLOAD + b".", timeout_ms=100))
+
+            assert await retained_payloads(put) == 0
+
+    node = lone_node(tmp_path / "data", PEER)
+    try:
+        asyncio.run(story(node))
+    finally:
+        node.kill()
 
 
 def test_session_reads_on_after_a_restart(tmp_path):

@@ -183,8 +183,8 @@ class Nodes(Cluster):
     behind stays so until a command repairs it.
     """
 
-    def __init__(self, count: int, bucket: str, seed: int = 1) -> None:
-        super().__init__(count, engine="log", seed=seed, slots=True)
+    def __init__(self, count: int, bucket: str, seed: int = 1, **options: Any) -> None:
+        super().__init__(count, engine="log", seed=seed, slots=True, **options)
         self.is_exact = bucket == "exact"
         peers = ClusterConfig(exchange_interval_ms=0)
         self.configs = {

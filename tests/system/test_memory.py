@@ -118,3 +118,24 @@ def test_tombstones_that_fill_the_memory_are_counted_and_named() -> None:
         assert not metric(nodes[0], "memory_full")
         assert metric(nodes[0], "tombstones") == pytest.approx(jobs, abs=1000)
         assert "tombstones, which are purged" in text(nodes[0], "/v1/overview"), jobs
+
+
+def test_refused_and_abandoned_uploads_leave_the_memory_flat(tmp_path: Path) -> None:
+    value = bytes(2 << 20)
+
+    def refuse(node: ClusterNode) -> None:
+        assert node.request("PUT", "/v1/kv/files/k", body=value, headers={"If-None-Match": "*"})[0] == 412
+        assert node.request("PUT", "/v1/kv/0/k", body=value, headers={"X-Sadik-Context": "no"})[0] == 400
+        assert node.command(b"APPEND", b"set", value).startswith(b"-WRONGTYPE")
+        with node.connect() as client:
+            client.sendall(encode(b"SET", b"k", value)[:-10])
+
+    with running(tmp_path / "data", ["--peer", "127.0.0.1:0"]) as node:
+        node.document("PUT", "/v1/buckets/files", {"consistent": True})
+        assert node.request("PUT", "/v1/kv/files/k", body=b"v")[0] == 204
+        node.command(b"SADD", b"set", b"a")
+        refuse(node)
+        before = node.resident_bytes("RssAnon")
+        for _ in range(40):
+            refuse(node)
+            assert node.resident_bytes("RssAnon") - before < 20 * len(value)

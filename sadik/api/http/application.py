@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import logging
 from contextlib import AbstractContextManager
 from email.utils import formatdate
 from functools import partial
@@ -71,8 +70,6 @@ if TYPE_CHECKING:
     from sadik.features.access.quotas import Allowance, Quotas
     from sadik.features.operations.administration import Administration
     from sadik.kernels import versions
-
-_log = logging.getLogger("sadik.http")
 
 _JSON: Final = "application/json"
 _ROUTES_IGNORING_QUERY: Final = (Route.HEALTH, Route.READY, Route.METRICS)
@@ -156,7 +153,7 @@ class Application:
                     if large and not reservation.take(body_bytes(response)):
                         raise problems.busy("too many bytes of bodies are in transfer; try again")
                 except Exception as error:  # noqa: BLE001  Whatever a request meets, its client gets an answer.
-                    problem = self._problem(request, error)
+                    problem = problems.handle_error(error, request.method)
                     self._instruments.count_problem(problem, route, request.method)
                     response = problems.render(problem)
                 if "Expect" in request.headers and request.can_read_body:
@@ -174,12 +171,6 @@ class Application:
         finally:
             connection.on_request_end()
         return response
-
-    def _problem(self, request: web.BaseRequest, error: Exception) -> ProblemError:
-        problem = problems.from_error(error, writing=request.method not in ("GET", "HEAD"))
-        if problem.status == 500:
-            _log.error("%s failed: %s", request.method, problem.detail, exc_info=error)
-        return problem
 
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
         """The user who sends a request. Raises ``ProblemError`` without a log-in, or without the right."""

@@ -25,6 +25,7 @@ from sadik.api.http.limits import HEADERS_MAX, PIPELINE_MAX, HttpLimits
 from sadik.api.http.probes import ProbeConnection, Probes
 from sadik.api.http.problems import ProblemError, answer_of, busy, render
 from sadik.env.sockets import wait_before_close_ns
+from sadik.env.tracebacks import drop_traceback
 from sadik.node.coordinator.waking import Waking
 from sadik.node.load import LoadMonitor
 
@@ -163,6 +164,15 @@ class HttpConnection(web.RequestHandler):
             # aiohttp would fail the reading of a body that has arrived completely.
             self._current_request = None
         super().connection_lost(exc)
+        # A body refers to its connection, and that cycle would keep its unread bytes in memory.
+        self._body = EMPTY_PAYLOAD
+
+    async def start(self) -> None:
+        """Answer requests until the connection closes, and then drop those that were pipelined behind."""
+        try:
+            await super().start()
+        finally:
+            self._messages.clear()
 
     async def admit(self, *, is_write: bool, is_cancellable: bool) -> None:
         """Hold a write while the node resumes from a pause. Raises ``ProblemError`` if its client gave up.
@@ -217,6 +227,8 @@ class HttpConnection(web.RequestHandler):
         # aiohttp treats an unparsable request as HTTP/1.0, and would name itself as the server.
         request._version = HttpVersion11
         problem = self._refusal(status, exc, message)
+        if exc is not None:
+            drop_traceback(exc)
         self._connections.instruments.count_problem(problem)
         response = render(problem)
         response.headers["Server"] = "sadik"

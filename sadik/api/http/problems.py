@@ -8,6 +8,7 @@ requests ``retry_after_ms``.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping
 from http import HTTPStatus
@@ -16,6 +17,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
     ConditionFailed,
     CorruptRecord,
@@ -31,6 +33,8 @@ from sadik.errors import (
     Unavailable,
     WrongType,
 )
+
+_log = logging.getLogger("sadik.http")
 
 MEDIA_TYPE: Final = "application/problem+json"
 
@@ -128,6 +132,15 @@ def from_error(error: BaseException, *, writing: bool) -> ProblemError:
         members["retry_after_ms"] = error.retry_after_ms
         headers = {"Retry-After": str(max(math.ceil(error.retry_after_ms / 1000), _RETRY_S))}
     return ProblemError(status, error.code, str(error), members=members, headers=headers)
+
+
+def handle_error(error: Exception, method: str) -> ProblemError:
+    """The problem for the error that has ended a request. Logs a bug, and drops the error's traceback."""
+    problem = from_error(error, writing=method not in ("GET", "HEAD"))
+    if problem.status == 500:
+        _log.error("%s failed: %s", method, problem.detail, exc_info=error)
+    drop_traceback(error)
+    return problem
 
 
 def document(problem: ProblemError) -> bytes:

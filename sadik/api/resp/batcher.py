@@ -37,6 +37,7 @@ from sadik.commands.values import Failure, Reply
 from sadik.comms.peers import Peers
 from sadik.config import NodeConfig
 from sadik.env.clock import Clock, monotonic_ns, wall_ms
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import ProtocolError
 from sadik.kernels import batch as columns
 from sadik.kernels import resp
@@ -481,7 +482,7 @@ class Batcher:
             else:
                 result = buffer.pull(batch if connection.uses_batch else None, buffer.prefix, room)
         except ProtocolError as error:
-            result = error
+            result = drop_traceback(error)
         if batch.count > before:
             runs.add(buffer, batch.count)
         return result

@@ -27,6 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, cast
 
+from sadik.commands import transactions
 from sadik.commands.admission import Oversized
 from sadik.commands.session import Session
 from sadik.env.sockets import wait_before_close_ns
@@ -143,10 +144,7 @@ class RespConnection(asyncio.BaseProtocol):
 
     def __init__(self, server: ConnectionOwner) -> None:
         self.server = server
-        limits = server.limits
-        self.buffer = resp.ClientBuffer(limits.bulk_bytes_max, limits.request_bytes_max, limits.arguments_max)
-        self.buffer.attach(self, server.ready_queue)
-        self.data_received: Callable[[bytes], None] = self.buffer.receive
+        self._new_buffer()
         self.session: Session = cast("Session", None)
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.uses_batch = False
@@ -167,6 +165,12 @@ class RespConnection(asyncio.BaseProtocol):
         self.received = 0
         self.unsent = 0
         self.taken: asyncio.Future[None] | None = None
+
+    def _new_buffer(self) -> None:
+        limits = self.server.limits
+        self.buffer = resp.ClientBuffer(limits.bulk_bytes_max, limits.request_bytes_max, limits.arguments_max)
+        self.buffer.attach(self, self.server.ready_queue)
+        self.data_received: Callable[[bytes], None] = self.buffer.receive
 
     # Calls of the event loop.
 
@@ -493,12 +497,24 @@ class RespConnection(asyncio.BaseProtocol):
             self.pending.clear()
             self.server.budget.note(self)
             self.server.on_close(self)
+            # The current turn may still use the buffer.
+            asyncio.get_running_loop().call_soon(self._free_input)
         elif self.buffer.waiting or self.transport.is_closing():
             return
         elif self.lingering:
             self.transport.write_eof()
         else:
             self.transport.close()
+
+    def _free_input(self) -> None:
+        """Free the unparsed input and the open MULTI of a closed connection.
+
+        The connection and its buffer refer to each other, so both stay until the cycle collector runs.
+        """
+        if not self.buffer.waiting:
+            self._new_buffer()
+            self.update_buffer()
+            transactions.leave(self.session)
 
     def defer(self, commands: Iterable[list[bytes]], *, first: bool = False) -> None:
         """Queue commands for the next rounds, before newer input. ``first`` puts them at the front."""

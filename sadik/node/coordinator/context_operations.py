@@ -12,6 +12,7 @@ import struct
 from typing import Final
 
 from sadik.config import LimitsConfig
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import SadikError, WrongType
 from sadik.kernels import batch as columns
 from sadik.kernels import contexts, typed, versions
@@ -60,7 +61,7 @@ class ContextOperations:
                 )
         except SadikError as error:
             # The traceback would keep the batch in memory.
-            batch.errors[index] = error.with_traceback(None)
+            batch.errors[index] = drop_traceback(error)
         return None
 
     def _get(self, bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int) -> bytes:

@@ -17,6 +17,7 @@ from itertools import accumulate
 import numpy as np
 
 from sadik.env.entropy import Entropy
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import LimitReached, StorageError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -98,7 +99,7 @@ class FallbackCoordinator(DotSource):
                     # A set that is refused here must not be sent to other nodes.
                     batch.places[i] = columns.END
                     batch.status[i] = columns.FAILED
-                    batch.errors[i] = error
+                    batch.errors[i] = drop_traceback(error)
             elif links[i] in batch.errors:
                 # This read has seen a write that was not kept.
                 batch.status[i] = columns.AGAIN

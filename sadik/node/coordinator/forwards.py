@@ -18,6 +18,7 @@ from sadik.comms.messages import REPLY, Kind
 from sadik.comms.peers import Peers
 from sadik.comms.transport import Frame
 from sadik.env.clock import monotonic_ns
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import Misrouted, ProtocolError
 from sadik.ids import NodeId
 from sadik.kernels import batch as columns
@@ -108,7 +109,7 @@ class ForwardService:
             try:
                 batches.check_layout(messages[0][0], layouts[0])
             except Misrouted as error:
-                refusal = error
+                refusal = drop_traceback(error)
         self._forwarded.value += batch.count
         now_ns = monotonic_ns(self._clock)
         done = partial(self._reply, messages, stops)

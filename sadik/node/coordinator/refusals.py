@@ -12,6 +12,7 @@ import numpy as np
 
 from sadik.comms.failure import decode_failure, encode_failure
 from sadik.decoding import DECODE_ERRORS
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import (
     ClockError,
     Misrouted,
@@ -77,7 +78,7 @@ def refuse(batch: columns.Batch, error: SadikError) -> None:
     """Give all operations the same error."""
     batch.places[:] = bytes((columns.END,)) * batch.count
     batch.status[:] = bytes((columns.FAILED,)) * batch.count
-    batch.errors = dict.fromkeys(range(batch.count), error)
+    batch.errors = dict.fromkeys(range(batch.count), drop_traceback(error))
 
 
 def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
@@ -147,8 +148,7 @@ def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
     Reads that have seen such a write run again. So do deletes beside other writes if disk or memory is
     full, because the node takes deletes alone.
     """
-    # The traceback leads back to the batch, and that cycle would keep the refused values in memory.
-    error.__traceback__ = None
+    drop_traceback(error)
     failed = []
     frees = isinstance(error, StorageFull) and any(
         batch.places[index] == columns.HERE

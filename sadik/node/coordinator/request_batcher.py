@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from sadik.env.awaiting import settle
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import CorruptRecord, InvalidRequest, Misrouted, SadikError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import digest
@@ -187,4 +188,4 @@ class RequestBatcher:
 
     def _end(self, future: asyncio.Future[bytes], outcome: bytes | Exception) -> None:
         self.pending.discard(future)
-        settle(future, outcome)
+        settle(future, drop_traceback(outcome) if isinstance(outcome, SadikError) else outcome)

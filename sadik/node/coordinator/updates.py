@@ -26,6 +26,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sadik.env.clock import monotonic_ns
+from sadik.env.tracebacks import drop_traceback
 from sadik.errors import CorruptRecord, LimitReached, Misrouted, SadikError, StorageError, Unavailable
 from sadik.kernels import batch as columns
 from sadik.kernels import quorum, replica, typed, versions
@@ -63,6 +64,7 @@ Failures = dict[bytes, SadikError]
 
 def by_key(records: Iterable[Record], failure: SadikError) -> Failures:
     """One error for the keys of some records."""
+    drop_traceback(failure)
     return {(record.owner or record).digest: failure for record in records}
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import contextmanager
 from weakref import WeakKeyDictionary
 
 from sadik.api.backups import backups_of
@@ -63,19 +64,27 @@ def _server(one, name):
             administration=node.administration,
             backups=backups_of(node, resp, life.files, node.entropy, life.worker),
             logins=resp.logins,
+            quotas=life.quotas,
             client_errors=resp.instruments.client_errors,
         )
     return _servers[life]
 
 
-async def ask(one, name, method, target, headers=None, body=None):
-    """The answer of a node to one request."""
+@contextmanager
+def connected(one, name):
+    """A client of a node, which disconnects at the end of the block."""
     reader, connection = asyncio.StreamReader(), _server(one, name).connect()
     connection.connection_made(_Wire(reader))
     try:
-        return await _Client(reader, connection).request(method, target, headers, body)
+        yield _Client(reader, connection)
     finally:
         connection.connection_lost(None)
+
+
+async def ask(one, name, method, target, headers=None, body=None):
+    """The answer of a node to one request."""
+    with connected(one, name) as client:
+        return await client.request(method, target, headers, body)
 
 
 async def send(one, name, method, target, document):
