@@ -33,7 +33,7 @@ KERNELS = sorted(path.stem for path in CSRC.rglob("*.pyx"))
 
 # A component imports those before it; `comms` and `storage` do not know each other, nor `node` and `client`.
 LAYERS = (
-    *("sources", "errors", "ids", "parts", "plurals", "arguments", "decoding", "settings", "config"),
+    *("sources", "errors", "ids", "parts", "plurals", "shell", "arguments", "decoding", "settings", "config"),
     *("kernels", "env", "metrics"),
     *("causality", "hashing", "rdb"),
     *("comms", "storage"),

@@ -14,6 +14,7 @@ from sadik.cli.remote import bucket_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.cli.users import LIMIT_TYPES, NO_LIMIT, OptionalNumber, OrderedGroup
 from sadik.settings import Setting
+from sadik.shell import quoted
 
 _COPIES_MAX: Final = 16
 _SIBLINGS_MAX: Final = 64
@@ -164,7 +165,9 @@ def bucket() -> None:
 def list_(session: CliSession) -> None:
     """List all buckets."""
     document = session.remote.get("/v1/buckets")
-    names = [Text(tables.printable(unquote_to_bytes(name))) for name in document["buckets"]]
+    # Names are quoted only on a terminal, as ls does, because a script reads them without a shell.
+    shown = quoted if session.is_read_by_people else tables.printable
+    names = [Text(shown(unquote_to_bytes(name))) for name in document["buckets"]]
     session.show(document, *names)
 
 
@@ -243,7 +246,7 @@ bucket.add_command(
 def cancel(session: CliSession, name: str) -> None:
     """Cancel the conversion of bucket NAME."""
     session.remote.ask("DELETE", _path(name).replace("/buckets/", "/conversions/", 1))
-    session.show({"cancelled": name}, Text(f"{tables.shown(name)} stays as it was"))
+    session.show({"cancelled": name}, Text(f"{quoted(name)} stays as it was"))
 
 
 @bucket.command(cls=RemoteCommand)
@@ -252,7 +255,7 @@ def cancel(session: CliSession, name: str) -> None:
 def remove(session: CliSession, name: str) -> None:
     """Delete bucket NAME with its keys and properties."""
     session.remote.ask("DELETE", _path(name))
-    session.show({"removed": name}, Text(f"{tables.shown(name)} is removed"))
+    session.show({"removed": name}, Text(f"{quoted(name)} is removed"))
 
 
 def _path(name: str) -> str:

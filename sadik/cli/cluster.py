@@ -358,7 +358,7 @@ def hints(session: CliSession, wait: bool, timeout_ms: int, everywhere: bool) ->
     _show_each(session, everywhere, ask, lambda document: tables.hints(document, now_ms))
     if lost:
         session.note(
-            f"{counted(lost, 'hint')} dropped: run `sadik repair`, which brings "
+            f"{counted(lost, 'hint')} dropped: run `sadik repair{' --all' * everywhere}`, which brings "
             f"{plural(lost, 'its write', 'their writes')}",
             "yellow",
         )

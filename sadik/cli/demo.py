@@ -28,7 +28,7 @@ from sadik.cli import launcher, tables
 from sadik.cli.node import configure, options_of
 from sadik.cli.options import flag_of
 from sadik.cli.remote import Remote, RemoteError
-from sadik.cli.session import PROGRAM, people
+from sadik.cli.session import PROGRAM, people, with_options
 from sadik.config import SETTINGS
 from sadik.env.certificates import client_context
 from sadik.env.platforms import EndWithParent
@@ -36,6 +36,7 @@ from sadik.env.slow_links import FAR_MS_MAX, LinkPlan, write_plan
 from sadik.errors import InvalidRequest, SadikError
 from sadik.plurals import counted, plural
 from sadik.settings import Address
+from sadik.shell import quoted
 
 HOST: Final = "127.0.0.1"
 STRIDE: Final = 10
@@ -316,9 +317,10 @@ class Demo:
             if refusal := await asyncio.to_thread(launcher.join, remote, missing):
                 notes.append(f"{', '.join(missing)} cannot join: {refusal}")
         elif missing:
-            notes.append(f"{', '.join(missing)} are not in the layout: see sadik join, plan and commit")
+            advice = f"run `sadik join {' '.join(missing)}`, and commit"
+            notes.append(self._addressed(f"{', '.join(missing)} are not in the layout: {advice}"))
         if not await self._wait_until_ready():
-            notes.append("not every node is ready yet: see sadik members")
+            notes.append(self._addressed("not every node is ready yet: see `sadik members`"))
         return notes
 
     async def _wait_for_members(self, remote: Remote, names: Sequence[str]) -> None:
@@ -329,7 +331,14 @@ class Demo:
             if known.issuperset(names):
                 return
             await asyncio.sleep(_POLL_S)
-        raise DemoError(f"not all nodes have met within {FORM_TIMEOUT_S:.0f} s: see sadik members")
+        raise DemoError(f"not all nodes have met within {FORM_TIMEOUT_S:.0f} s")
+
+    def _addressed(self, note: str) -> str:
+        """Make the commands in a note go to the demo, whichever cluster SADIK_NODE names."""
+        given = {"node": str(self.nodes[0].address(1)), "tls-ca": self._ca, "secret-file": self._secret_file}
+        return with_options(
+            note, "".join(f" --{flag} {quoted(value)}" for flag, value in given.items() if value)
+        )
 
     async def _wait_until_ready(self) -> bool:
         for node in self.nodes:
@@ -542,8 +551,8 @@ def demo(
         raise click.UsageError(f"--data {error}") from None
     if os.path.exists(os.path.join(data, FILE_NAME)):
         raise click.UsageError(
-            f"--data {data} is the directory of a single node. Start it by `sadik-node --data {data}`, "
-            "or give the demo another directory"
+            f"--data {data} is the directory of a single node. Start it by "
+            f"`sadik-node --data {quoted(data)}`, or give the demo another directory"
         )
     if tls:
         try:

@@ -9,6 +9,7 @@ code:
 2    a wrong option or argument: nothing was asked
 3    unknown: the write may have happened
 4    only from ``can-stop``: the stop is unsafe, and waiting does not help
+130  interrupted by Ctrl-C; 129 by SIGHUP, and 143 by SIGTERM
 ==== ==============================================================================
 """
 
@@ -26,7 +27,8 @@ import click
 import sadik
 from sadik.cli import buckets, campaign, check, cluster, demo, sim, study, users, values
 from sadik.cli.remote import Remote, RemoteError
-from sadik.cli.session import EXIT_CODES, PROGRAM, options
+from sadik.cli.session import EXIT_CODES, PROGRAM, connection_options, options, with_options
+from sadik.cli.termination import interrupting_on_termination
 from sadik.env.standard_streams import drop_output, mend_closed_streams
 
 EXIT_OK: Final = 0
@@ -35,6 +37,7 @@ EXIT_USAGE: Final = 2
 EXIT_UNKNOWN: Final = 3
 EXIT_INTERRUPTED: Final = 130
 """The exit code after Ctrl-C, as shells report it."""
+_EXIT_SIGNAL_BASE: Final = 128
 
 
 _MODULES: Final = {
@@ -107,6 +110,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Args:
         arguments: Without the program's name; None: those of this process.
     """
+    with interrupting_on_termination() as signals:
+        code = _run(arguments)
+    return _EXIT_SIGNAL_BASE + signals[0] if signals else code
+
+
+def _run(arguments: Sequence[str] | None) -> int:
     Remote.wrote = False
     mend_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -121,7 +130,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except click.ClickException as error:
         context = getattr(error, "ctx", None)
         path = context.command_path if context is not None else PROGRAM
-        return _fail(f"{error.format_message()} (see {path} --help)", EXIT_USAGE)
+        message = with_options(error.format_message(), connection_options(context) if context else "")
+        return _fail(f"{message} (see {path} --help)", EXIT_USAGE)
     except RemoteError as error:
         try:
             sys.stdout.flush()

@@ -25,6 +25,7 @@ from sadik.cli.member_access import access_to
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.restore_config import config_lines, config_warnings, restore_config
 from sadik.cli.restore_counts import RestoreCounts
+from sadik.cli.restore_packets import BODY_BYTES_MAX, halves, items_in, key_name, without_keys
 from sadik.cli.session import CliSession, RemoteCommand, people
 from sadik.env.clock import SystemClock
 from sadik.env.files import SystemFiles
@@ -32,6 +33,7 @@ from sadik.node.buckets.facts import Bucket, spare_of
 from sadik.node.buckets.properties import PLACEMENT_PROPERTIES
 from sadik.node.buckets.registry import BucketProperties, BucketRegistry
 from sadik.plurals import counted
+from sadik.shell import quoted
 from sadik.storage.engine import Engine
 
 _PACKETS_PER_NODE: Final = 2
@@ -42,6 +44,7 @@ _MOVES_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
 _WITHOUT_ORIGIN: Final = "no parameters"
 """The error text of a node that does not know the origin query. It forgets deletes by age only."""
+_EXACT: Final[dict[str, object]] = {"exact": 1}
 _JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
 
@@ -58,6 +61,8 @@ class RestoreRun:
         relayed: The parameters by which the first remote reaches each node, if the nodes have no remotes.
         counts: The sums of the nodes' answers.
         failure: The error that has ended the run.
+        body_bytes_max: Larger packets are split. It shrinks when a proxy refuses a body.
+        oversized: The keys with a record that no request can carry through the proxy.
     """
 
     remotes: list[Remote]
@@ -65,6 +70,8 @@ class RestoreRun:
     relayed: Sequence[dict[str, str]] = ()
     counts: RestoreCounts = field(default_factory=RestoreCounts)
     failure: RemoteError | None = None
+    body_bytes_max: int = BODY_BYTES_MAX
+    oversized: set[bytes] = field(default_factory=set)
 
     def warnings(self, buckets: BucketRegistry) -> list[str]:
         """The reasons why keys that were deleted after the backup may come back. Raises RemoteError."""
@@ -103,7 +110,7 @@ class RestoreRun:
             is_hinted: The packets are of hints, which mostly repeat keys of the data.
         """
         queue = asyncio.Semaphore(1 if is_exact else _PACKETS_PER_NODE * len(self.remotes))
-        query: dict[str, object] | None = {"exact": 1} if is_exact else self.origin
+        query = _EXACT if is_exact else self.origin
         addresses = deque(remote.address for remote in self.remotes)
         async with asyncio.TaskGroup() as group:
             for _, packet in packets:
@@ -124,18 +131,49 @@ class RestoreRun:
     ) -> None:
         """Send a packet until a node accepts it. A retry is safe, because merging is idempotent."""
         ask = partial(remote.ask, "POST", "/v1/restore", headers=_BYTES, idempotent=True)
+        is_exact, waiting = query is _EXACT, [packet]
         try:
-            answer = await asyncio.to_thread(ask, query=query, body=packet)
-            self.counts.add(remote.parsed(answer), is_hinted=is_hinted)
+            while waiting and self.failure is None:
+                packet = waiting.pop()
+                if is_exact and self.oversized:
+                    # A collection that lacks an element must stay unfinished, so a rerun completes it.
+                    packet, removed = without_keys(packet, self.oversized)
+                    self.counts.refuse(removed)
+                    if not packet:
+                        continue
+                if len(packet) > self.body_bytes_max and (parts := halves(packet, is_exact=is_exact)):
+                    waiting += reversed(parts)
+                    continue
+                try:
+                    answer = await asyncio.to_thread(ask, query=query, body=packet)
+                    self.counts.add(remote.parsed(answer), is_hinted=is_hinted)
+                except RemoteError as error:
+                    if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
+                        query = None
+                        waiting.append(packet)
+                    elif error.is_from_proxy and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+                        waiting += self._on_too_large(packet, error, is_exact=is_exact)
+                    else:
+                        raise
         except RemoteError as error:
-            if query and query is self.origin and _WITHOUT_ORIGIN in str(error):
-                await self._send_one(remote, packet, None, is_hinted)
-            else:
-                self.failure = self.failure or error
-                remote.stop_retrying()
+            self.failure = self.failure or error
+            remote.stop_retrying()
         except asyncio.CancelledError:
             remote.stop_retrying()
             raise
+
+    def _on_too_large(self, packet: bytes, error: RemoteError, *, is_exact: bool) -> list[bytes]:
+        """Handle a proxy's 413. Returns the packets to send instead, the first one last."""
+        if parts := halves(packet, is_exact=is_exact):
+            self.body_bytes_max = min(self.body_bytes_max, len(packet) * 3 // 4)
+            return [*reversed(parts)]
+        name = key_name(items_in(packet)[0])
+        self.oversized.add(name)
+        bucket, key = name[1 : 1 + name[0]], name[3 + name[0] :]
+        self.counts.refuse(
+            1, f"key {quoted(key)} of bucket {quoted(bucket)} needs {len(packet):,} bytes: {error}"
+        )
+        return []
 
 
 @click.command(cls=RemoteCommand, short_help="Merge a backup into the cluster.")
@@ -210,7 +248,7 @@ def restore(
         "damages": [damage._asdict() for damage in damages],
     }
     session.show(document, run.counts.summary(), *config_lines(config))
-    for text in (*run.counts.left_out(directory), *config_warnings(config)):
+    for text in (*run.counts.left_out(directory, merged.buckets.listed()), *config_warnings(config)):
         session.note(text, "yellow")
     for gap in gaps:
         session.note(gap, "red")
@@ -248,7 +286,7 @@ def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: st
 
 def _deletes_come_back(name: bytes) -> str:
     return (
-        f"bucket {escape(name)} is exact and remembers no deletes, so keys that were deleted after the "
+        f"bucket {quoted(name)} is exact and remembers no deletes, so keys that were deleted after the "
         "backup come back"
     )
 
@@ -257,8 +295,8 @@ def half_converted(buckets: BucketRegistry, names: Iterable[bytes] = ()) -> Iter
     """Describe the buckets, by default all, that were being filled from a spare one when a node stopped."""
     for name in names or buckets.by_name:
         if (conversion := buckets.get(name).conversion) is not None and conversion.are_keys_in_spare:
-            spare = escape(spare_of(name))
-            yield f"bucket {escape(name)} was being converted, and may lack keys: export them from {spare}"
+            spare = quoted(spare_of(name))
+            yield f"bucket {quoted(name)} was being converted, and may lack keys: export them from {spare}"
 
 
 def set_buckets(session: CliSession, buckets: BucketRegistry) -> None:
@@ -290,7 +328,7 @@ def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
         placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
     otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
     refusal = (
-        f"bucket {escape(name)} {otherwise}: it has keys here" if placed and _has_keys(session, name) else ""
+        f"bucket {quoted(name)} {otherwise}: it has keys here" if placed and _has_keys(session, name) else ""
     )
     change = partial(_change, session, name, only_unset=not creates)
     if not (refusal and "consistent" in placed):
@@ -318,7 +356,7 @@ def _set_ordinary(
         for one, value in optional.items():
             change({one: value}, f"stays without its {one}")
     elif ordinary not in (own, BucketProperties()):
-        session.note(f"bucket {escape(name)} keeps the properties that it has here", "yellow")
+        session.note(f"bucket {quoted(name)} keeps the properties that it has here", "yellow")
 
 
 def _without_placement(properties: BucketProperties) -> BucketProperties:
@@ -354,7 +392,7 @@ def _change(
             if error.status != 400:
                 raise
             if is_last:
-                session.note(f"bucket {escape(name)} {otherwise}: {error}", "yellow")
+                session.note(f"bucket {quoted(name)} {otherwise}: {error}", "yellow")
             else:
                 asyncio.run(_wait_for_moves(session.remote))
         else:
@@ -362,7 +400,7 @@ def _change(
             if kept := [
                 key for key, value in document.items() if (result.get(key) or None) != (value or None)
             ]:
-                text = f"bucket {escape(name)} does not get the backup's {', '.join(kept)}"
+                text = f"bucket {quoted(name)} does not get the backup's {', '.join(kept)}"
                 session.note(f"{text}: it has been changed or removed in this cluster", "yellow")
             return
 

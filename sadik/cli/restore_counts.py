@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
 from sadik.cli.remote import Document
 from sadik.plurals import counted
+from sadik.shell import quoted, quoted_path
 
 _NAMES_SHOWN: Final = 8
 
@@ -55,6 +55,12 @@ class RestoreCounts:
             self.keys = self.keys + answer["live"] if self.keys is not None and "live" in answer else None
             self.newer += answer.get("newer", 0)
 
+    def refuse(self, records: int, *reasons: str) -> None:
+        """Count records that could not be sent."""
+        self.records += records
+        self.refused += records
+        self.reasons = [*dict.fromkeys([*self.reasons, *reasons])][:_NAMES_SHOWN]
+
     def document(self) -> Document:
         return asdict(self)
 
@@ -65,8 +71,12 @@ class RestoreCounts:
         hinted = f" and {counted(self.hinted, 'hinted write')}" if self.hinted else ""
         return f"{counted(self.keys, 'key')}{hinted} merged"
 
-    def left_out(self, directory: str) -> Iterator[str]:
-        """Describe the data that the cluster has not taken on purpose, and the command that overrides it."""
+    def left_out(self, directory: str, buckets: Iterable[bytes]) -> Iterator[str]:
+        """Describe the data that the cluster has not taken on purpose, and the command that overrides it.
+
+        Args:
+            directory, buckets: The backup, and the names of its buckets.
+        """
         if self.hidden:
             yield f"{counted(self.hidden, 'record')} left out: a flush came after them, and wins"
         if self.newer:
@@ -80,5 +90,7 @@ class RestoreCounts:
             yield f"exact buckets keep their own values of {counted(self.kept, 'key')}"
         if self.hidden or self.newer or self.outdated or self.kept:
             yield "to undo later changes, write the backup's keys anew:"
-            for bucket in self.flushed or ["BUCKET"]:
-                yield f"  {shlex.join(['sadik', 'import', directory, '--from-bucket', bucket])}"
+            # A node reports names as text, in which bytes that are not UTF-8 are replaced.
+            flushed = [name for name in buckets if name.decode(errors="replace") in self.flushed]
+            for bucket in flushed or [b"BUCKET"]:
+                yield f"  sadik import {quoted_path(directory)} --from-bucket {quoted(bucket)}"

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 from rich.console import Console, RenderableType
 from rich.text import Text
 
@@ -21,6 +22,7 @@ from sadik.cli.remote import Remote, RemoteError
 from sadik.env.certificates import client_context
 from sadik.errors import InvalidRequest
 from sadik.settings import Address, unquoted
+from sadik.shell import quoted
 
 PROGRAM: Final = "sadik"
 NODE_DEFAULT: Final = "127.0.0.1:7380"
@@ -29,6 +31,10 @@ EXIT_CODES: Final = (
 )
 _TLS: Final = ("tls_ca", "tls_cert", "tls_key")
 _SHARED_OPTIONS: Final = ("address", "user", "secret_file", *_TLS, "tls_name", "as_json", "wide")
+_GIVEN: Final = "sadik.connection_options"
+"""The key in ``click.Context.meta`` of the connection options on the command line."""
+COMMAND_START: Final = re.compile(r"(?:^ +|`|Commit it: )sadik(?= [a-z])")
+"""The start of a command in a message, up to the end of the program's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,14 +45,16 @@ class CliSession:
         remote: The node to ask.
         as_json: Print JSON instead of tables.
         wide: Show every column, however narrow the terminal is.
+        options: The connection options of the command line, which each printed command gets.
     """
 
     remote: Remote
     as_json: bool
     wide: bool = False
+    options: str = ""
 
     @classmethod
-    def of(cls, given: dict[str, Any]) -> CliSession:
+    def of(cls, given: dict[str, Any], options: str = "") -> CliSession:
         """Make a session from the shared options. Raises click.UsageError."""
         names = [name.strip() for name in (given["address"] or NODE_DEFAULT).split(",")]
         is_secure = any(name.lower().startswith("https://") for name in names)
@@ -76,7 +84,7 @@ class CliSession:
         remote = Remote(
             addresses[0], secret, user=given["user"] or "", tls=tls, tls_names=tls_names, others=addresses[1:]
         )
-        return cls(remote, bool(given["as_json"]), bool(given["wide"]))
+        return cls(remote, bool(given["as_json"]), bool(given["wide"]), options)
 
     @property
     def is_read_by_people(self) -> bool:
@@ -120,13 +128,32 @@ class CliSession:
             print(json.dumps(document, indent=2))
             return
         console = people(wide=self.wide)
-        for part in parts:
-            console.print(part)
+        for part in map(self.pasteable, parts):
+            # A command that the console has wrapped cannot be pasted.
+            console.print(part, soft_wrap=isinstance(part, Text | str) and "sadik " in str(part))
 
     def note(self, text: str, style: str = "") -> None:
         """Print a remark on standard error, apart from the answer."""
         if not self.as_json:
-            people(stderr=True).print(Text(text, style=style), soft_wrap=True)
+            people(stderr=True).print(self.pasteable(Text(text, style=style)), soft_wrap=True)
+
+    def pasteable(self, part: RenderableType) -> RenderableType:
+        """Add the connection options to each command in a text. Tables hold data, and stay as they are."""
+        if not (self.options and isinstance(part, Text | str)):
+            return part
+        text = Text(part) if isinstance(part, str) else part
+        ends = [match.end() for match in COMMAND_START.finditer(text.plain)]
+        return Text(self.options).join(text.divide(ends))
+
+
+def connection_options(context: click.Context) -> str:
+    """The connection options that were typed, each after a space. The same shell still has the variables."""
+    return "".join(f" {flag} {quoted(value)}" for flag, value in context.meta.get(_GIVEN, {}).items())
+
+
+def with_options(message: str, options: str) -> str:
+    """Add ``connection_options`` to each command in an error message, so it goes to the same cluster."""
+    return COMMAND_START.sub(lambda match: match[0] + options, message)
 
 
 def people(*, stderr: bool = False, wide: bool = False) -> Console:
@@ -141,7 +168,15 @@ def people(*, stderr: bool = False, wide: bool = False) -> Console:
 
 
 class _SharedOption(click.Option):
-    """An option whose environment variable may be quoted, as in an environment file."""
+    """A connection option. Its environment variable may be quoted, as in an environment file."""
+
+    def process_value(self, ctx: click.Context, value: Any) -> Any:
+        value = super().process_value(ctx, value)
+        # An empty value overrides a variable, but only before the command's name.
+        is_typed = ctx.get_parameter_source(str(self.name)) is ParameterSource.COMMANDLINE
+        if is_typed and (value or ctx.parent is None):
+            ctx.meta.setdefault(_GIVEN, {})[self.opts[0]] = value
+        return value
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         return unquoted(super().resolve_envvar_value(ctx) or "") or None
@@ -217,7 +252,7 @@ class RemoteCommand(click.Command):
         """Run the command with a ``CliSession`` as the context's object."""
         outer = ctx.find_root().params
         given = {name: ctx.params.pop(name) or outer.get(name) for name in _SHARED_OPTIONS}
-        session = ctx.obj = CliSession.of(given)
+        session = ctx.obj = CliSession.of(given, connection_options(ctx))
         try:
             return super().invoke(ctx)
         except RemoteError as error:
@@ -225,4 +260,5 @@ class RemoteCommand(click.Command):
                 # The error's line and code matter more than a full disk.
                 with suppress(OSError):
                     session.show(error.document)
+            error.args = (with_options(str(error), session.options),)
             raise

@@ -128,7 +128,7 @@ def top(session: CliSession, sort: str) -> None:
             whole = picture(document, order, wide=session.wide)
             parts = [whole[-1], *failure] if failure else [*past, *whole]
             keys = f"\nsorted by {_TITLES[order.column]}: s sorts by the next column, r reverses, q quits"
-            live.update(Group(*parts, Text(keys, style="dim")), refresh=True)
+            live.update(Group(*map(session.pasteable, parts), Text(keys, style="dim")), refresh=True)
             key = pressed(_EVERY_S)
             if key in _QUIT:
                 return

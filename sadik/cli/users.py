@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Container
 from typing import Any, Final, TypeVar, cast
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 import click
 from rich.text import Text
@@ -15,6 +16,7 @@ from sadik.cli.remote import Document
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.errors import InvalidRequest
 from sadik.settings import Setting
+from sadik.shell import quoted
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
@@ -173,7 +175,7 @@ def _post_user(
             raise click.UsageError("the file of --password-file is not UTF-8 text") from None
     for what, given in rights.items():
         if what in _LEVELS:
-            order[what] = [quote(pattern, safe="*") for pattern in given if pattern]
+            order[what] = [quote(os.fsencode(pattern), safe="*") for pattern in given if pattern]
         elif given is not None:
             order[what] = given or None
     document = session.remote.post("/v1/users", {"action": action, "name": name, **order})
@@ -187,10 +189,15 @@ def _table(users: list[Document]) -> Any:
     limits = [name for name in LIMITS if any(one.get(name) for one in users)]
     rows = tables.table("user", *_LEVELS, "token", *(_HEADS[name] for name in limits))
     for one in users:
-        patterns = [", ".join(one.get(level) or ()) for level in _LEVELS]
+        patterns = [", ".join(map(_pattern, one.get(level) or ())) for level in _LEVELS]
         used = [_used(one, name) for name in limits]
         rows.add_row(one["name"], *patterns, "yes" if one.get("has_token") else "", *used)
     return rows
+
+
+def _pattern(encoded: str) -> str:
+    """A percent-encoded bucket pattern in the form that --read takes."""
+    return quoted(unquote_to_bytes(encoded)) if "%" in encoded else encoded
 
 
 def _used(user: Document, name: str) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import os
-import shlex
 import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
@@ -21,6 +20,7 @@ from sadik.cli.remote import CONTEXT_HEADER, Document, RemoteError, value_path
 from sadik.cli.session import CliSession, RemoteCommand
 from sadik.env.clock import SystemClock
 from sadik.plurals import counted
+from sadik.shell import operand, quoted
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 _GRACE_S: Final = 5.0
@@ -131,11 +131,13 @@ def get(
     elif sibling is None and len(siblings) > 1:
         session.note(f"context: {document['context']}", style="dim")
         raise _refusal(
-            f"{key} has {len(siblings)} siblings. --sibling 1 prints the newest, and --json prints all. "
-            f"`sadik put` with this --context replaces them"
+            f"{quoted(key)} has {len(siblings)} siblings. --sibling 1 prints the newest, and --json "
+            "prints all. `sadik put` with this --context replaces them"
         )
     elif (sibling or 1) > len(siblings):
-        raise _refusal(f"{key} has only {counted(len(siblings), 'value')}, so there is no sibling {sibling}")
+        raise _refusal(
+            f"{quoted(key)} has only {counted(len(siblings), 'value')}, so there is no sibling {sibling}"
+        )
     else:
         _write_output(base64.b64decode(siblings[(sibling or 1) - 1]["value"]), file)
     session.note(f"context: {document['context']}", style="dim")
@@ -177,14 +179,14 @@ def put(
     except RemoteError as error:
         if error.document.get("code") != "WRONGTYPE" or "path" not in error.document:
             raise
-        name = shlex.quote(key)
+        key_words, kind = _key_words(bucket, key), error.document.get("holds", "collection")
         raise _refusal(
-            f"{key} holds a {error.document.get('holds', 'collection')}, and `sadik put` cannot replace it. "
-            f"`sadik get {name}` prints it, and `sadik delete {name}` deletes it"
+            f"{quoted(key)} holds a {kind}, and `sadik put` cannot replace it. "
+            f"`sadik get {key_words}` prints it, and `sadik delete {key_words}` deletes it"
         ) from None
     if not done:
         session.note(
-            f"stored as a sibling of other values. To replace all of them, {_context_advice(key)}",
+            f"stored as a sibling of other values. To replace all of them, {_context_advice(bucket, key)}",
             style="yellow",
         )
 
@@ -203,10 +205,11 @@ def delete(session: CliSession, /, key: str, bucket: str, context: str | None, *
     if _write(session, "DELETE", _path(bucket, key), context, numbers):
         return 0
     if not context:
-        session.note(f"nothing was deleted. To delete the values, {_context_advice(key)}", style="yellow")
+        session.note(f"nothing was deleted. To delete the values, {_context_advice(bucket, key)}", "yellow")
         return 1
     session.note(
-        f"done, but {key} has values that this delete has not seen. To delete them, {_context_advice(key)}",
+        f"done, but {quoted(key)} has values that this delete has not seen. "
+        f"To delete them, {_context_advice(bucket, key)}",
         style="yellow",
     )
     return 0
@@ -239,7 +242,7 @@ def _show_collection(session: CliSession, key: str, problem: Document, file: str
         lines += map(_line, document["elements"] if found is None else found)
         query["cursor"] = document["cursor"]
     _write_output(b"".join(lines), file)
-    session.note(f"{key} is a {problem['holds']} of {counted(document['size'], 'element')}", "dim")
+    session.note(f"{quoted(key)} is a {problem['holds']} of {counted(document['size'], 'element')}", "dim")
 
 
 def _line(element: Any) -> bytes:
@@ -281,8 +284,13 @@ def _write(
     return bool(given)
 
 
-def _context_advice(key: str) -> str:
-    return f"give the --context that `sadik get {shlex.quote(key)}` prints"
+def _context_advice(bucket: str, key: str) -> str:
+    return f"give the --context that `sadik get {_key_words(bucket, key)}` prints"
+
+
+def _key_words(bucket: str, key: str) -> str:
+    """The arguments that name a key in a printed command."""
+    return f"--bucket {quoted(bucket)} " * (bucket != _BUCKET_DEFAULT) + operand(key)
 
 
 def _refusal(detail: str) -> RemoteError:

@@ -29,6 +29,7 @@ from sadik.hashing.digest import BLAKE3
 from sadik.ids import NodeId, node_of
 from sadik.members.bootstrap import NodeFacts, away_ms, chosen_placement
 from sadik.parts import INSTALLED, Parts
+from sadik.shell import quoted
 from sadik.storage.engine import Engine
 from sadik.storage.log_files import NO_ROOM
 from sadik.storage.segment_file import replace_file
@@ -217,7 +218,8 @@ def read(
         if nodes:
             raise WrongFormat(
                 f"{directory} holds directories of nodes: {', '.join(nodes[:3])}. Start one of them by "
-                f"--data {directory}/{nodes[0]}, or all of a demo by `sadik demo --data {directory}`"
+                f"--data {quoted(f'{directory}/{nodes[0]}')}, or all of a demo by "
+                f"`sadik demo --data {quoted(directory)}`"
             )
         if foreign:
             raise WrongFormat(

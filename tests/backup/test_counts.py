@@ -44,7 +44,7 @@ def test_keys_from_before_a_flush_are_not_counted(size):
         for options in ([], ["--all"]):
             ran = sadik(step, nodes, "restore", backup, *options)
             assert (ran.code, ran.out, "use --all" in ran.err) == (0, "0 keys merged\n", False)
-            assert f"sadik import {backup} --from-bucket 0\n" in ran.err
+            assert f"sadik --node n1:80 import {backup} --from-bucket 0\n" in ran.err
             assert step(client.pipeline([["DBSIZE"], ["EXISTS", *KEYS]])) == [1, 0]
 
 

@@ -33,12 +33,14 @@ def sadik(
     *arguments: str,
     before: Callable[..., None] | None = None,
     balancer: Callable[[], str] | None = None,
+    body_bytes_max: int | None = None,
 ) -> Ran:
     """Run the program, which asks n1 first.
 
     Args:
         before: Is called with node, method and target before each request.
         balancer: Picks the node for each request. The program then reaches no other address.
+        body_bytes_max: A proxy refuses larger bodies with 413.
     """
     requests: SimpleQueue[Any] = SimpleQueue()
 
@@ -46,6 +48,8 @@ def sadik(
         method, target, headers, body, *_ = request
         if remote.address.host not in (["balancer"] if balancer else nodes.lives):
             raise remote._failure("UNREACHABLE", "cannot be reached", None)
+        if body_bytes_max and len(body or b"") > body_bytes_max:
+            raise remote._problem(413, b"<html>", method)
         future: Future[HttpReply] = Future()
         node = balancer() if balancer else remote.address.host
         requests.put((future, node, method, target, {**remote._headers, **headers}, body))

@@ -14,6 +14,7 @@ from sadik.features.conversions.late_writes import LATE_PREFIX
 from sadik.features.keyspace.scattering import at_risk, is_scattered, together_command
 from sadik.ids import NodeId, node_of
 from sadik.plurals import counted, duration, plural
+from sadik.shell import operand, quoted
 
 LARGE_BYTES: Final = 1 << 30
 """A smaller bucket never counts as too large, however little the other nodes hold."""
@@ -82,7 +83,7 @@ def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
         if one.outgrows:
             yield (
                 "warning",
-                f"Bucket {shown(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
+                f"Bucket {quoted(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
                 "Adding nodes does not help a bucket with together=true. Split its keys across several "
                 "buckets, or give its nodes larger disks",
             )
@@ -92,7 +93,7 @@ def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
         more = len(scattered) - number if number == NAMED_MAX else 0
         yield (
             "warning",
-            f"Bucket {shown(name)} receives cross-partition scripts or transactions, which fail with "
+            f"Bucket {quoted(name)} receives cross-partition scripts or transactions, which fail with "
             "CROSSSLOT or run without isolation"
             + (f". The same applies to {counted(more, 'more bucket')}" if more else ""),
             f"Run `{together_command(name)}`. If its applications need no isolation, set updates=spread",
@@ -106,9 +107,9 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
             source = name.removeprefix(LATE_PREFIX).rpartition(b".")[0]
             yield (
                 "warning",
-                f"Bucket {shown(source)} became strongly consistent without a node that had the only copy "
+                f"Bucket {quoted(source)} became strongly consistent without a node that had the only copy "
                 "of some writes. They are kept in a separate bucket",
-                f"After `sadik hints --wait --all`, run `sadik export {shown(name)}`, "
+                f"After `sadik hints --wait --all`, run `sadik export {operand(name)}`, "
                 "import the keys that you need, and remove that bucket",
             )
     told = {one.bucket: one for report in reports.values() for one in report.conversions}
@@ -119,7 +120,7 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
         if reason and bucket.stops_writes:
             yield (
                 "error",
-                f"Bucket {shown(name)} is rejecting {'requests' if bucket.stops_reads else 'writes'} "
+                f"Bucket {quoted(name)} is rejecting {'requests' if bucket.stops_reads else 'writes'} "
                 f"because its conversion by node {driver} is blocked: {reason}",
                 "The conversion completes automatically once all nodes are up. Start any node that is down, "
                 "or use `sadik replace` and `sadik remove`",
@@ -128,9 +129,10 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
             left = f", about {duration(progress.work.left_ms)} left" if progress.work.left_ms else ""
             yield (
                 "warning",
-                f"Bucket {shown(name)} is being converted by node {driver}"
+                f"Bucket {quoted(name)} is being converted by node {driver}"
                 + f": {progress.work.percent} %{left}" * (name in told),
-                "Keep all nodes up until it completes, or cancel it with `sadik bucket cancel`",
+                "Keep all nodes up until it completes, or cancel it with "
+                f"`sadik bucket cancel {operand(name)}`",
             )
 
 
@@ -140,7 +142,7 @@ def conflict_findings(node: FullNode) -> Findings:
     for bucket in buckets[:NAMED_MAX]:
         yield (
             "warning",
-            f"Bucket {shown(bucket.name)} has lost its value of {', '.join(bucket.timestamps.overruled)}, "
+            f"Bucket {quoted(bucket.name)} has lost its value of {', '.join(bucket.timestamps.overruled)}, "
             "which conflicted with another change of its properties",
             "Set it again with `sadik bucket set`. To accept the default, set that",
         )
@@ -160,14 +162,9 @@ def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
         for one in report.oversized:
             yield (
                 "warning",
-                f"Key {shown(one.key)} in bucket {shown(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
+                f"Key {quoted(one.key)} in bucket {quoted(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
                 f"of siblings on node {node_of(node)}. This exceeds the message size limit, so the key "
                 "cannot be repaired or rebalanced",
                 f"Overwrite the siblings with a SET on node {node_of(node)}. To keep them, start all nodes "
                 f"with a --set-bytes-max above {one.size // 2}",
             )
-
-
-def shown(name: bytes) -> str:
-    """Percent-encode the name of a bucket or key."""
-    return quote(name, safe="")

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from sadik.api.full_node import FullNode
-from sadik.api.overview.buckets import NAMED_MAX, Findings, shown
+from sadik.api.overview.buckets import NAMED_MAX, Findings
 from sadik.api.overview.report import NodeReport
 from sadik.features.access.quotas import Quota
 from sadik.ids import NodeId, node_of
 from sadik.node.buckets import registry
 from sadik.plurals import counted, plural
+from sadik.shell import quoted
 
 
 def cluster_refusals(node: FullNode, full_quotas: Sequence[Quota]) -> Findings:
@@ -33,7 +34,7 @@ def cluster_refusals(node: FullNode, full_quotas: Sequence[Quota]) -> Findings:
     for quota in [quota for quota in full_quotas if quota.what == "bucket"][:NAMED_MAX]:
         yield (
             "error",
-            f"Bucket {shown(quota.key[1:])} is rejecting writes that add data: it holds "
+            f"Bucket {quoted(quota.key[1:])} is rejecting writes that add data: it holds "
             f"{quota.held} bytes, and its quota is {quota.bytes_max}",
             "Delete keys, or raise the bucket's bytes_max",
         )

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import shlex
-
 from sadik.members.layout import COPYING, Layout
 from sadik.members.view import order_by
 from sadik.node.buckets.registry import Bucket, BucketRegistry
+from sadik.shell import operand, quoted
 
 
 def together_command(name: bytes) -> str:
     """The command that puts all keys of a bucket into one partition."""
-    text = name.decode(errors="replace")
-    is_plain = text.isprintable() and text.isascii() and not text.startswith("-")
-    return f"sadik bucket set {shlex.quote(text) if is_plain else 'NAME'} together=true"
+    if name.startswith(b"-"):
+        return f"sadik bucket set --together {operand(name)}"
+    return f"sadik bucket set {quoted(name)} together=true"
 
 
 def at_risk(buckets: BucketRegistry) -> list[Bucket]:
