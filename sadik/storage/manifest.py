@@ -11,13 +11,19 @@ deleted on a full disk. ``docs/inside/segment-format.md`` gives the bytes.
 from __future__ import annotations
 
 import struct
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from sadik.env.files import File, Files
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
-from sadik.storage.segment_file import HEADER_BYTES, SegmentHeader, replace_file, write_whole
+from sadik.storage.segment_file import (
+    HEADER_BYTES,
+    SEGMENT_BYTES_LIMIT,
+    SegmentHeader,
+    replace_file,
+    write_whole,
+)
 
 MANIFEST_FILE: Final = "MANIFEST"
 _MAGIC: Final = b"SADIKMAN"
@@ -28,6 +34,8 @@ _VALUE: Final = struct.Struct("<QII")
 _CRC: Final = struct.Struct("<I")
 _BLOCK_BYTES: Final = 4096
 RUNS_APART_MAX: Final = 1 << 16
+SEGMENTS_MAX: Final = (1 << 16) - 1
+"""The most segments in one log, because the index has 16 bits for a segment."""
 
 
 class ListedSegment(NamedTuple):
@@ -86,13 +94,15 @@ class Manifest(NamedTuple):
         """Decode a manifest, and ignore the bytes after it.
 
         Raises:
-            CorruptRecord: It fails its check.
+            CorruptRecord: It fails its check, or has numbers that no log can reach.
         """
         if len(data) < _HEAD.size or not data.startswith(_MAGIC):
             raise CorruptRecord("this is no manifest")
         _, generation, length, number_next, run, doubt_below, whole, count, values = _HEAD.unpack_from(data)
         if data[length : length + _CRC.size] != _CRC.pack(segment.crc32c(data[:length])):
             raise CorruptRecord("the manifest fails its check")
+        if count > SEGMENTS_MAX:
+            raise CorruptRecord(f"the manifest lists {count} segments, and the limit is {SEGMENTS_MAX}")
         at, segments, system = _HEAD.size, [], []
         try:
             for _ in range(count):
@@ -107,6 +117,10 @@ class Manifest(NamedTuple):
                 at = middle + value_length
         except struct.error:
             raise CorruptRecord("the manifest is shorter than it declares") from None
+        numbers = [doubt_below, *(it.seq_after for it in segments), *(it.seq for it in system)]
+        is_oversized = any(it.end >= SEGMENT_BYTES_LIMIT for it in segments)
+        if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
+            raise CorruptRecord("the manifest has an impossible number")
         return cls(generation, number_next, run, doubt_below, segments, system, bool(whole))
 
     def file(self) -> bytes:
@@ -171,18 +185,24 @@ def read_manifest(files: Files, directory: str) -> Manifest | None:
     path = f"{directory}/{MANIFEST_FILE}"
     if not files.exists(path):
         return None
-    file = files.open(path)
-    try:
-        data = file.read_at(file.size(), 0)
-    finally:
-        file.close()
-    if len(data) % (2 * _BLOCK_BYTES):
-        # The file is truncated, so only the older half may be left.
-        return None
     newest: Manifest | None = None
-    for half in (data[: len(data) // 2], data[len(data) // 2 :]):
-        with suppress(CorruptRecord):
-            manifest = Manifest.decode(half)
-            if newest is None or newest.generation < manifest.generation:
-                newest = manifest
+    with closing(files.open(path)) as file:
+        size = file.size()
+        if size % (2 * _BLOCK_BYTES):
+            # The file is truncated, so only the older half may be left.
+            return None
+        for start in (0, size // 2):
+            with suppress(CorruptRecord):
+                manifest = Manifest.decode(_read_half(file, start, size // 2))
+                if newest is None or newest.generation < manifest.generation:
+                    newest = manifest
     return newest
+
+
+def _read_half(file: File, start: int, size: int) -> bytes:
+    """Read one half of the file without its padding, which may be of any size."""
+    head = file.read_at(_HEAD.size, start)
+    if len(head) < _HEAD.size or not head.startswith(_MAGIC):
+        return b""
+    length = _HEAD.unpack(head)[2] + _CRC.size
+    return file.read_at(length, start) if length <= size else b""

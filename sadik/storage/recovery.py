@@ -38,7 +38,7 @@ from sadik.storage.log_files import (
     read_system,
     system_digest,
 )
-from sadik.storage.manifest import RUNS_APART_MAX, ListedSegment, Manifest, runs_between
+from sadik.storage.manifest import RUNS_APART_MAX, SEGMENTS_MAX, ListedSegment, Manifest, runs_between
 from sadik.storage.missing_segments import put_back_missing, read_header
 from sadik.storage.segment_file import (
     COPY,
@@ -71,6 +71,7 @@ ACCEPTED_LOSS: Final = b"\0accepted-loss"
 _REGION: Final = struct.Struct("<IQQ")
 _REGIONS_MAX: Final = 1 << 15
 _SEQ_AT_START_MAX: Final = segment.SEQ_MAX - (1 << 32)
+_NUMBER_AT_START_MAX: Final = (1 << 32) - SEGMENTS_MAX
 
 
 @dataclass(slots=True)
@@ -175,13 +176,15 @@ class LogRecovery:
             if self.manifest is not None:
                 self.headers = put_back_missing(log, self.manifest, numbers)
                 numbers |= self.headers.keys()
+            log.number_next = max([*numbers, self.manifest.number_next - 1 if self.manifest else 0]) + 1
+            if len(numbers) > SEGMENTS_MAX or log.number_next > _NUMBER_AT_START_MAX:
+                raise StorageError(f"{log.directory} has too many segments, or an impossible segment number")
             for number in sorted(numbers, reverse=True):
                 self._read_segment(number)
             self._drop_steps()
         except OSError as error:
             raise StorageError(f"{log.directory} cannot be read: {error}") from error
         self._judge_headless()
-        log.number_next = max([*numbers, self.manifest.number_next - 1 if self.manifest else 0]) + 1
         # Proven records first: of two copies of one record the first met stays.
         for tail in self.tails:
             self._take(tail.segment, tail.pieces)
@@ -261,7 +264,8 @@ class LogRecovery:
         log = self.log
         file = log.files.open(log.path(segment_name(number)))
         try:
-            size = file.size()
+            if (size := file.size()) >= SEGMENT_BYTES_LIMIT:
+                raise StorageError(f"{file.path} has {size:,} bytes, but a segment is smaller than 4 GiB")
             reader = SpanReader(file)
             snapshot = load_snapshot(log, number)
             header = read_header(reader, size, snapshot) or self.headers.get(number)

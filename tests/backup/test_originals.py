@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sadik.backup.originals import opened
-from sadik.errors import CorruptRecord, WrongFormat
+from sadik.errors import CorruptRecord, StorageError, WrongFormat
 from sadik.storage.log_engine import LogEngine
 from sadik.testing.suites.engine_calls import digest
 
@@ -58,3 +58,9 @@ def test_damaged_log_gives_what_is_left(log: Path) -> None:
 def test_place_without_a_log_is_refused(tmp_path: Path) -> None:
     with pytest.raises(WrongFormat, match="missing"), opened(f"{tmp_path}/nowhere"):
         pass
+
+
+def test_a_node_refuses_a_segment_of_4_gib_by_name(log: Path) -> None:
+    os.truncate(path := min(log.glob("*.segment")), 1 << 32)
+    with pytest.raises(StorageError, match=f"{path.name} has 4,294,967,296 bytes"):
+        LogEngine.open(log)

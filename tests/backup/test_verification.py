@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from sadik.backup.verification import VerificationReport, verify
 from sadik.errors import DirectoryLocked, WrongFormat
 from sadik.kernels import versions
 from sadik.storage.log_engine import LogEngine
+from sadik.storage.manifest import ListedValue, read_manifest
 from tests.backup.stories import FILES, KEYS, digest_and_name, node_directory
 
 
@@ -126,3 +128,30 @@ def test_a_log_that_was_not_closed_is_no_damage(tmp_path: Path) -> None:
     report = read(tmp_path / "killed")
     assert (report.findings, report.keys) == ([], KEYS + 1)
     assert content(tmp_path / "killed") == before
+
+
+def with_segment(manifest, **fields):
+    return manifest._replace(segments=[manifest.segments[0]._replace(**fields), *manifest.segments[1:]])
+
+
+UINT32_MAX, UINT64_MAX = (1 << 32) - 1, (1 << 64) - 1
+INFLATIONS = {
+    "generation": lambda it: it._replace(generation=UINT64_MAX),
+    "next number": lambda it: it._replace(number_next=UINT32_MAX),
+    "doubt": lambda it: it._replace(doubt_below=UINT64_MAX),
+    "segments": lambda it: it._replace(segments=it.segments[:1] * 70_000),
+    "end": lambda it: with_segment(it, end=UINT64_MAX),
+    "sequence number": lambda it: with_segment(it, seq_after=UINT64_MAX),
+    "segment number": lambda it: with_segment(
+        it, header=replace(it.segments[0].header, number=UINT32_MAX, salt=bytes(16))
+    ),
+    "system value": lambda it: it._replace(system=[ListedValue(UINT64_MAX, b"name", b"value")]),
+}
+
+
+@pytest.mark.parametrize("inflation", INFLATIONS)
+def test_a_manifest_with_a_valid_checksum_and_impossible_numbers_is_damage(backup: Path, inflation) -> None:
+    log = backup / "n1" / "log"
+    (log / "MANIFEST").write_bytes(INFLATIONS[inflation](read_manifest(FILES, str(log))).file())
+    report = read(backup / "n1")
+    assert [finding.path.removesuffix("/MANIFEST") for finding in report.findings] == [str(log)]

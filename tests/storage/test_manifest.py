@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import struct
 from contextlib import suppress
 
 import pytest
 
+from sadik.env.files import SystemFiles
 from sadik.errors import CorruptRecord
 from sadik.kernels import segment
 from sadik.sim.runtime.files import Fault, SimFile, SimFiles
@@ -78,3 +80,9 @@ def test_a_write_closes_every_file_that_it_opens(monkeypatch: pytest.MonkeyPatch
         manifest(generation, count).write(files, "/data")
     assert len(opened) >= 3
     assert closed == opened
+
+
+def test_the_padding_of_a_manifest_is_not_read(tmp_path) -> None:
+    manifest(2).write(SystemFiles(), str(tmp_path))
+    os.truncate(tmp_path / "MANIFEST", 1 << 40)
+    assert read_manifest(SystemFiles(), str(tmp_path)) == manifest(2)
