@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
-from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 from sadik.backup.contents import BackupContents
 from sadik.backup.exact_copies import Reader
+from sadik.backup.limits import check_file
 from sadik.backup.merging import hinted_items
+from sadik.backup.scratch import explaining_full_disk, scratch_directory
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.files import SystemFiles
 from sadik.errors import WrongFormat
@@ -84,7 +85,11 @@ def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, 
         for read, after, last in contents.merged.exact.partitions_of(bucket.name):
             yield from (BackedUpKey(item, read) for item in read(after, last, 0))
         return
-    with TemporaryDirectory(prefix="sadik-") as place, closing(LogEngine.open(place, reserve_bytes=0)) as log:
+    with (
+        scratch_directory(contents.places[0]) as place,
+        explaining_full_disk(place),
+        closing(LogEngine.open(place, reserve_bytes=0)) as log,
+    ):
         _merge_hints(_hints_of(contents, bucket), log)
         read = contents.merged.reader(bucket.name, [(log, _HINTED_SPACE)])
         for key_digest, name, stored in read(b"", LAST_DIGEST, 0):
@@ -106,6 +111,7 @@ def _hints_of(contents: BackupContents, bucket: Bucket) -> Iterator[Item]:
 def _placement_of(directory: str, bucket: Bucket) -> Callable[[bytes], bytes]:
     """The function from the names of a bucket's records to their digests, in the cluster of a directory."""
     path = f"{directory}/{identity.FILE_NAME}"
+    check_file(path)
     try:
         record = identity.read_versioned(SystemFiles(), path, identity.IdentityRecord, identity.FORMAT)
     except DECODE_ERRORS as error:

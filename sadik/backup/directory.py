@@ -6,14 +6,16 @@ It has a data directory for each node. The file ``BACKUP`` lists them, and is wr
 from __future__ import annotations
 
 import codecs
+import errno
 import hashlib
 import os
 from contextlib import suppress
-from typing import Final
+from typing import Annotated, Final
 from urllib.parse import quote
 
 import msgspec
 
+from sadik.backup.limits import check_file
 from sadik.decoding import DECODE_ERRORS
 from sadik.env.files import Files
 from sadik.errors import CorruptRecord, DirectoryLocked, WrongFormat
@@ -54,7 +56,7 @@ class BackupRecord(msgspec.Struct, frozen=True):
     format: int
     cluster: str
     cluster_id: str
-    began_ms: int
+    began_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)]
     nodes: list[NodeCopy]
     missing: list[str] = []
 
@@ -71,7 +73,7 @@ def read_record(files: Files, directory: str) -> BackupRecord:
     """The record of a finished backup.
 
     Raises:
-        WrongFormat: The file ``BACKUP`` is missing, is damaged, or has a newer format.
+        WrongFormat: The file ``BACKUP`` is missing, damaged or too large, or has a newer format.
         OSError: The file cannot be read.
     """
     path = f"{directory}/{FILE_NAME}"
@@ -85,9 +87,11 @@ def read_record(files: Files, directory: str) -> BackupRecord:
         record = msgspec.json.decode(data, type=BackupRecord)
     except DECODE_ERRORS as error:
         raise WrongFormat(f"{path} is damaged: {error}") from None
+    if len({copy.node for copy in record.nodes}) < len(record.nodes):
+        raise WrongFormat(f"{path} is damaged: it lists a node twice")
     for copy in record.nodes:
         if copy.directory != directory_of(copy.node) or set(copy.manifests) != set(LOGS):
-            raise WrongFormat(f"{path} is damaged: node {copy.node!r} is not described as it should be")
+            raise WrongFormat(f"{path} is damaged: node {copy.node[:100]!r} is not described as it should be")
     return record
 
 
@@ -105,11 +109,16 @@ def check_manifest(files: Files, directory: str, copy: NodeCopy, log: str) -> st
     path = f"{directory}/{copy.directory}/{log}/{MANIFEST_FILE}"
     if not files.exists(path):
         return "it is missing"
-    return "" if manifest_digest(read_file(files, path)) == copy.manifests[log] else "it is not this backup's"
+    try:
+        data = read_file(files, path)
+    except WrongFormat as error:
+        return str(error).replace(path, "it")
+    return "" if manifest_digest(data) == copy.manifests[log] else "it is not this backup's"
 
 
 def read_file(files: Files, path: str) -> bytes:
-    """Read a whole file. Raises OSError."""
+    """Read a whole file. Raises OSError, and WrongFormat as ``check_file``."""
+    check_file(path)
     file = files.open(path)
     try:
         return file.read_at(file.size(), 0)
@@ -140,6 +149,7 @@ def copies_in(files: Files, directory: str) -> list[str]:
             f"{directory} is of another engine than log, whose files are not read here: start its node, and "
             "use `sadik backup`"
         )
+    check_file(f"{directory}/{process_directories.FILE_NAME}")
     record = process_directories.read(files, directory)
     numbers = {1, *process_directories.found_in(files, directory), *(record.directories if record else ())}
     places = [process_directories.directory_of(directory, number) for number in sorted(numbers)]
@@ -170,11 +180,13 @@ def check_unused(files: Files, directory: str) -> None:
     paths = (f"{directory}/{name}" for name in ("LOCK", process_directories.LOCK_NAME))
     for path in filter(files.exists, paths):
         try:
-            # A directory that cannot be written counts as unused.
-            with suppress(PermissionError):
-                files.lock(path).release()
+            files.lock(path).release()
         except BlockingIOError:
             raise DirectoryLocked(f"{directory} is in use: stop its node first") from None
+        except OSError as error:
+            # A directory that cannot be written counts as unused.
+            if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+                raise
 
 
 def is_empty(files: Files, directory: str) -> bool:

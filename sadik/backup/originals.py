@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from sadik.backup.limits import check_file
+from sadik.backup.scratch import explaining_full_disk, scratch_directory
 from sadik.env.files import File, SystemFiles
 from sadik.errors import WrongFormat
 from sadik.storage.log_directory import FORMAT_FILE
@@ -40,19 +41,24 @@ def opened(directory: str, *, accept_loss: bool = True) -> Iterator[LogEngine]:
         accept_loss: Serve all readable records. Otherwise keys that are older than a lost region are errors.
 
     Raises:
-        WrongFormat: The directory holds no log, or a log of a newer version.
+        WrongFormat: The directory holds no log, a log of a newer version, or a file beyond its limit.
         StorageError, OSError: It cannot be read.
+        InvalidRequest: There is no place for temporary files.
     """
     if not os.path.isdir(directory):
         raise WrongFormat(f"{directory} is missing")
-    with tempfile.TemporaryDirectory(prefix="sadik-") as place:
-        for name in os.listdir(directory):
-            path = os.path.join(os.path.abspath(directory), name)
-            if name in _COPIED_FILES:
-                shutil.copyfile(path, f"{place}/{name}")
-            elif segment_number(name) is not None:
-                os.symlink(path, f"{place}/{name}")
-        engine = LogEngine.open(place, files=_ReadOnlyLinks(), reserve_bytes=0)
+    names = [it for it in os.listdir(directory) if it in _COPIED_FILES or segment_number(it) is not None]
+    for name in names:
+        check_file(f"{directory}/{name}")
+    source = os.path.abspath(directory)
+    with scratch_directory(os.path.dirname(source)) as scratch:
+        with explaining_full_disk(scratch):
+            for name in names:
+                if name in _COPIED_FILES:
+                    shutil.copyfile(f"{source}/{name}", f"{scratch}/{name}")
+                else:
+                    os.symlink(f"{source}/{name}", f"{scratch}/{name}")
+            engine = LogEngine.open(scratch, files=_ReadOnlyLinks(), reserve_bytes=0)
         try:
             if accept_loss and engine.in_doubt:
                 engine.accept_loss()

@@ -74,6 +74,7 @@ def verify(
     Raises:
         DirectoryLocked: A running node uses the directory.
         WrongFormat: This is neither a backup nor a data directory, or one of a newer format.
+        InvalidRequest: There is no place for temporary files.
         OSError: The directory cannot be read.
     """
     if record is None and files.exists(f"{directory}/{FILE_NAME}"):
@@ -91,14 +92,15 @@ def verify(
     for place in copies:
         for log in LOGS:
             progress(f"{place}/{log}")
-            _verify_log(f"{place}/{log}", report, exact)
+            report.logs += 1
+            if not _verify_log(f"{place}/{log}", report, exact):
+                continue
             footers = _footer_offsets(files, f"{place}/{log}") if is_backup else {}
             for path in _segment_paths(files, f"{place}/{log}"):
                 if all(path != finding.path for finding in report.findings) and (
                     reason := _check_headers_and_footer(files, path, footers.get(path))
                 ):
                     report.findings.append(Finding(path, reason))
-            report.logs += 1
     exact.choose()
     # One node has no copy of the partitions that only other nodes hold.
     report.gaps = exact.gaps if is_backup else []
@@ -107,7 +109,8 @@ def verify(
     return report
 
 
-def _verify_log(log: str, report: VerificationReport, exact: ExactCopies) -> None:
+def _verify_log(log: str, report: VerificationReport, exact: ExactCopies) -> bool:
+    """Read a log, and add its findings to the report. Returns False if it cannot be opened."""
     is_data = os.path.basename(log) == LOGS[0]
     try:
         with opened(log, accept_loss=False) as engine:
@@ -123,6 +126,8 @@ def _verify_log(log: str, report: VerificationReport, exact: ExactCopies) -> Non
     except StorageError as error:
         report.nameless += is_data
         report.findings.append(Finding(log, str(error)))
+        return False
+    return True
 
 
 def damages_of(log: str, engine: LogEngine) -> list[Finding]:
@@ -136,8 +141,7 @@ def damages_of(log: str, engine: LogEngine) -> list[Finding]:
 
 
 def _segment_paths(files: Files, log: str) -> list[str]:
-    names = files.names(log) if files.exists(log) else []
-    return [f"{log}/{name}" for name in names if segment_number(name) is not None]
+    return [f"{log}/{name}" for name in files.names(log) if segment_number(name) is not None]
 
 
 def _footer_offsets(files: Files, log: str) -> dict[str, int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import io
 import os
@@ -15,6 +16,7 @@ from tempfile import TemporaryFile, mkstemp
 from typing import IO, Any, Final, cast
 
 from sadik.env.files import SystemFiles
+from sadik.env.temporary import ADVICE, temporary_root
 from sadik.errors import InvalidRequest
 
 _START_BYTES: Final = 512
@@ -102,13 +104,30 @@ def opened_output(name: str, *, seeks: bool) -> Iterator[IO[bytes]]:
 
 def _piped(pipe: IO[bytes], seeks: bool) -> Iterator[IO[bytes]]:
     if seeks:
-        with TemporaryFile() as file:
-            yield file
-            file.seek(0)
-            shutil.copyfileobj(file, pipe)
+        yield from _spooled(pipe)
     else:
         yield pipe
     pipe.flush()
+
+
+def _spooled(pipe: IO[bytes]) -> Iterator[IO[bytes]]:
+    """Yield a temporary file, and then copy it to the pipe. Without space, an ``OSError`` names TMPDIR."""
+    try:
+        root = temporary_root()
+    except InvalidRequest as error:
+        raise OSError(str(error)) from None
+    with TemporaryFile(dir=root) as file:
+        try:
+            yield file
+            file.seek(0)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            # Closing would flush the buffer, and fail again.
+            with suppress(OSError):
+                file.close()
+            raise OSError(f"{root} has no space for temporary files: {ADVICE}") from None
+        shutil.copyfileobj(file, pipe)
 
 
 def _replacing(path: str) -> Iterator[IO[bytes]]:

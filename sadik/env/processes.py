@@ -18,6 +18,8 @@ from multiprocessing.connection import Connection, wait
 from tempfile import NamedTemporaryFile
 from typing import Any, Final, Generic, ParamSpec, TypeVar, cast
 
+from sadik.env.temporary import temporary_root
+
 _SAFE_PATH: Final = "PYTHONSAFEPATH"
 """The environment variable with the effect of Python's option ``-P``."""
 
@@ -56,7 +58,7 @@ class Worker(Generic[_Result]):
 
     def __init__(self, function: Callable[[Any], _Result], cpu_limit_s: float) -> None:
         self.calls, self._cpu_limit_s = 0, cpu_limit_s
-        self._stack = NamedTemporaryFile("r", prefix="sadik-stack-")  # noqa: SIM115
+        self._stack = NamedTemporaryFile("r", prefix="sadik-stack-", dir=temporary_root())  # noqa: SIM115
         context = get_context("spawn")
         self._pipe, other_end = context.Pipe()
         arguments = other_end, function, cpu_limit_s, self._stack.name

@@ -28,6 +28,7 @@ import msgspec
 
 from sadik.cli import launcher
 from sadik.cli.remote import Remote
+from sadik.env.temporary import temporary_root
 from sadik.errors import InvalidRequest, SadikError
 from sadik.settings import TCP, Address
 from sadik.testing.nursery import Nursery
@@ -148,6 +149,10 @@ class Node:
         return answer
 
 
+def _make_temporary_directory() -> str:
+    return tempfile.mkdtemp(prefix="sadik-", dir=temporary_root())
+
+
 def _has_paths(transport: str) -> bool:
     # Imported here, because the import is slow and most tests run on TCP.
     from sadik.comms.transports import transport_named
@@ -181,13 +186,13 @@ class Cluster:
         if nodes < 1:
             raise InvalidRequest(f"a cluster has at least one node, not {nodes}")
         has_paths = transport != TCP and _has_paths(transport)
-        self._temporary_directory = tempfile.mkdtemp(prefix="sadik-") if directory is None else None
+        self._temporary_directory = _make_temporary_directory() if directory is None else None
         place = Path(self._temporary_directory or os.fspath(directory or ""))
         place.mkdir(parents=True, exist_ok=True)
         names = [f"n{number + 1}" for number in range(nodes)]
         self.nodes = {name: Node(name, place, [*OPTIONS, *options]) for name in names}
         # Not in ``place``, because the path of a Unix socket has at most 107 bytes.
-        self._socket_directory = tempfile.mkdtemp(prefix="sadik-") if has_paths else None
+        self._socket_directory = _make_temporary_directory() if has_paths else None
         for name, node in self.nodes.items():
             node.peer = f"{transport}://{f'{self._socket_directory}/{name}' if has_paths else node.peer}"
         self._sides: list[frozenset[str]] = []

@@ -106,3 +106,10 @@ def test_backup_is_written_where_nothing_is(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     assert not is_empty(FILES, str(tmp_path))
     assert not is_empty(FILES, f"{tmp_path}/file")
+
+
+@pytest.mark.parametrize("fields", [{"began_ms": 1 << 63}, {"began_ms": -1}, {"nodes": [COPY, COPY]}])
+def test_an_inflated_record_is_damaged(tmp_path: Path, fields: dict[str, object]) -> None:
+    msgspec.structs.replace(RECORD, **fields).write(FILES, str(tmp_path))
+    with pytest.raises(WrongFormat, match="BACKUP is damaged"):
+        read_record(FILES, str(tmp_path))

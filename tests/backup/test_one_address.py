@@ -62,7 +62,7 @@ def test_only_members_of_this_version_are_reached(tmp_path):
         assert (ran.code, json.loads(ran.out)["missing"]) == (0, ["n3"])
         with patch.dict(nodes.node("n2").peers._served_kinds) as served:
             del served[Kind.BACKUP]
-            ran = balanced(step, nodes, "backup", str(tmp_path / "two"))
+            ran = sadik(step, nodes, "backup", str(tmp_path / "two"), balancer=lambda: "n1")
         assert (ran.code, (tmp_path / "two").exists()) == (1, False)
         assert "node n2 has an older version" in ran.err
         assert "because n1:80 cannot be reached" in ran.err

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import shlex
+import subprocess
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from sadik.features.backups.checkpoints import DISK_IS_FULL
 from tests.backup.stories import node_directory
-from tests.cli.scripted_node import Answer, Asked, ScriptedNode
+from tests.cli.scripted_node import Answer, Asked, ScriptedNode, problem
 
 SMALL = ("MANIFEST", "FORMAT", "BIRTH")
 MEMBER = {"node": "n1", "state": "alive"}
@@ -25,12 +29,12 @@ class Source:
         held: Checkpoints that were not released.
     """
 
-    def __init__(self, scripted: ScriptedNode, place: Path) -> None:
+    def __init__(self, scripted: ScriptedNode, place: Path, keys: int = 50) -> None:
         self.place = place
         self.path = "/elsewhere"
         self.cut = 1 << 30
         self.held: set[str] = set()
-        node_directory(place, "n1", range(50))
+        node_directory(place, "n1", range(keys))
         scripted.on("GET", "/v1/status", {"cluster": "c", "cluster_id": "0" * 32})
         scripted.on("GET", "/v1/members", {"members": [{**MEMBER, "http": scripted.address}]})
         scripted.on("GET", "/v1/layout", {"version": 1, "step": "settled", "nodes": [{"node": "n1"}]})
@@ -105,7 +109,7 @@ def test_backup_on_the_disk_of_a_node_gets_a_warning(sadik, source, tmp_path, mo
     if refused == "links":
         monkeypatch.setattr("os.link", refuse)
     if refused == "reads":
-        monkeypatch.setattr("sadik.cli.backup.open", refuse, raising=False)
+        monkeypatch.setattr("sadik.cli.backup_copy.open", refuse, raising=False)
     ran = sadik("backup", str(tmp_path / "one"))
     assert (ran.code, f"on the same disk as the data in {source.place}," in ran.err) == (0, True)
     assert json.loads(sadik("backup", str(tmp_path / "two"), "--json").out)["same_disk"] == [source.path]
@@ -225,3 +229,124 @@ def test_an_archive_is_to_be_unpacked_first(sadik, tmp_path):
     for command in (["verify"], ["restore"], ["backup", str(tmp_path / "new"), "--since"]):
         ran = sadik(*command, str(archive))
         assert (ran.code, "is a file, and a backup is a directory: unpack" in ran.err) == (2, True)
+
+
+def test_hard_links_get_a_warning_with_a_command_for_an_independent_copy(sadik, source, tmp_path):
+    source.path = str(source.place)
+    ran = sadik("backup", str(tmp_path / "my backup"))
+    assert "chown or chmod of the backup" in ran.err
+    subprocess.run(shlex.split(ran.err.split("`")[1]), check=True)
+    copy = tmp_path / "my backup-copy"
+    assert {path.stat().st_nlink for path in copy.rglob("*.segment")} == {1}
+    assert sadik("verify", str(copy)).code == 0
+    document = json.loads(sadik("backup", str(tmp_path / "two"), "--json").out)
+    assert document["bytes_shared"] == document["bytes"]
+
+
+@pytest.mark.parametrize(
+    ("failure", "code"), [(OSError(28, "No space left on device"), 1), (KeyboardInterrupt(), 130)]
+)
+def test_a_complete_copy_is_kept_if_its_verification_fails_to_run(
+    sadik, source, tmp_path, monkeypatch, failure, code
+):
+    def fail(*arguments):
+        raise failure
+
+    with monkeypatch.context() as patched:
+        patched.setattr("os.symlink", fail)
+        ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, source.held) == (code, set())
+    assert code == 130 or ("complete and kept" in ran.err and "set TMPDIR" in ran.err)
+    assert sadik("verify", str(tmp_path / "backup")).code == 0
+
+
+def fail_requests(scripted, method, fails):
+    """Let ``fails`` answer checkpoint requests, given their number. None leaves a request to the node."""
+    usual, seen = scripted.answers[method, "/v1/checkpoints"], []
+
+    def answer(asked):
+        seen.append(asked)
+        return fails(len(seen), asked) or usual(asked)
+
+    scripted.answers[method, "/v1/checkpoints"] = answer
+    return seen
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_dropped_connections_and_proxy_errors_are_retried(sadik, scripted, source, tmp_path, method):
+    """Four failures in a row are more than an ordinary read survives."""
+    truncated = Answer(raw=b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\nhalf")
+    failures = {2: Answer(cut=True), 3: Answer(502), 4: truncated, 5: Answer(504)}
+    fail_requests(scripted, method, lambda number, asked: failures.get(number))
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, ran.err) == (0, "")
+    assert content(tmp_path / "backup" / "n1") == content(source.place)
+
+
+def lost_checkpoint(reason):
+    return problem(503, "UNAVAILABLE", f"the checkpoint cannot be copied any more: {reason}")
+
+
+def test_a_lost_checkpoint_costs_only_the_unfinished_file(sadik, scripted, tmp_path, monkeypatch):
+    monkeypatch.setattr("sadik.cli.remote.RETRY_S", 0)
+    source = Source(scripted, tmp_path / "source", keys=300)
+    first, second, *_ = sorted((source.place / "log").glob("*.segment"))
+    failures = [lost_checkpoint("it is not known here")]
+
+    def fails(number, asked):
+        return failures.pop() if failures and f"{second.name}&offset=1000" in asked.path else None
+
+    seen = fail_requests(scripted, "GET", fails)
+    ran = sadik("backup", str(backup := tmp_path / "backup"))
+    assert (ran.code, "continuing with new checkpoints" in ran.err, source.held) == (0, True, set())
+    starts = [sum(f"log%2F{path.name}&offset=0" in one.path for one in seen) for path in (first, second)]
+    assert starts == [1, 2]
+    assert (sorted(os.listdir(backup)), content(backup / "n1")) == (["BACKUP", "n1"], content(source.place))
+    assert sadik("verify", str(backup)).code == 0
+
+
+@pytest.mark.parametrize(("reason", "attempts"), [("it is not known here", 3), (DISK_IS_FULL, 1)])
+def test_a_backup_begins_again_only_a_few_times(
+    sadik, scripted, source, tmp_path, monkeypatch, reason, attempts
+):
+    monkeypatch.setattr("sadik.cli.remote.RETRY_S", 0)
+    fail_requests(scripted, "GET", lambda number, asked: lost_checkpoint(reason))
+    ran = sadik("backup", str(tmp_path / "backup"))
+    assert (ran.code, reason in ran.err, source.held) == (1, True, set())
+    assert sum(one.method == "POST" for one in scripted.asked) == 2 * attempts
+    assert not (tmp_path / "backup").exists()
+
+
+def inflate(path):
+    os.truncate(path, 5 << 30)
+
+
+def replace_by_pipe(path):
+    path.unlink()
+    os.mkfifo(path)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [(inflate, "5,368,709,120 bytes, and the limit is"), (replace_by_pipe, "regular file")],
+)
+@pytest.mark.parametrize("pattern", ["BACKUP", "n1/log/MANIFEST", "n1/log/FORMAT", "n1/log/*.segment"])
+def test_a_file_beyond_its_limit_is_refused_by_name(
+    sadik, scripted, source, tmp_path, pattern, spoil, reason
+):
+    scripted.on("GET", "/v1/buckets", {"buckets": []})
+    sadik("backup", str(old := tmp_path / "old"))
+    spoil(path := min(old.glob(pattern)))
+    for command in ("verify", "restore", "import"):
+        ran = sadik(command, str(old))
+        text = " ".join((ran.out + ran.err).split())
+        assert (ran.code, path.name in text, reason in text) == (1, True, True), text
+    assert sadik("backup", str(tmp_path / "new"), "--since", str(old)).code == 0
+
+
+@pytest.mark.parametrize("name", ["BIRTH", "PROCESSES"])
+def test_an_inflated_record_of_a_data_directory_is_refused_by_name(sadik, source, name):
+    (source.place / name).touch()
+    inflate(source.place / name)
+    ran = sadik("verify", str(source.place))
+    assert (ran.code, f"{name} has 5,368,709,120 bytes" in ran.err) == (1, True)

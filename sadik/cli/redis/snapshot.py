@@ -7,10 +7,11 @@ import re
 import shutil
 from collections import deque
 from collections.abc import Iterator
-from tempfile import TemporaryFile, gettempdir
+from tempfile import TemporaryFile
 from typing import IO, Final
 
 from sadik.cli.tables import preview
+from sadik.env.temporary import temporary_root
 from sadik.errors import InvalidRequest
 from sadik.kernels import rdb as kernel
 from sadik.rdb import RdbKey, RdbReader, RdbSkipped, UnreadableRdbError
@@ -34,13 +35,13 @@ class RdbSnapshot:
         if self._file.seekable():
             yield from self._keys(self._file)
             return
-        with TemporaryFile() as copy:
+        with TemporaryFile(dir=(root := temporary_root())) as copy:
             try:
                 shutil.copyfileobj(self._file, copy)
             except OSError as error:
                 if error.errno is None:
                     raise
-                place = f"{gettempdir()} (TMPDIR)"
+                place = f"{root} (TMPDIR)"
                 raise InvalidRequest(f"the input cannot be copied to {place}: {error.strerror}") from None
             yield from self._keys(copy)
 

@@ -42,6 +42,8 @@ PIECE_BYTES: Final = 1 << 20
 """The bytes of a file in one reply. Reading them hardly delays clients."""
 LEASE_S: Final = 600.0
 """A checkpoint is released after this time without a request for it."""
+DISK_IS_FULL: Final = "the node's disk is nearly full"
+"""The reason for a lost checkpoint by which ``sadik backup`` knows that a new one would not help."""
 _CHECK_S: Final = 5.0
 _POLL_S: Final = 0.005
 _WAIT_S: Final = 1.0
@@ -271,7 +273,7 @@ class Checkpoints:
             if pinned.lost and is_idle:
                 del self._pinned[name]
             elif not pinned.lost and (is_full or is_idle):
-                pinned.lost = "the node's disk is nearly full" if is_full else "nobody has asked for so long"
+                pinned.lost = DISK_IS_FULL if is_full else "nobody has asked for so long"
                 pinned.checkpoint.release()
         if self._pinned:
             self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._release_idle)

@@ -19,6 +19,7 @@ from zlib import crc32
 import msgspec
 
 from sadik.env.files import Files, SystemFiles
+from sadik.env.temporary import temporary_root
 from sadik.errors import InvalidRequest
 from sadik.parts import ENGINES, PartGroup
 from sadik.storage.engine import Engine
@@ -52,7 +53,7 @@ def open_simulated(setup: EngineSetup, leftovers: ExitStack, engines: PartGroup 
     if setup.name in ("log", "memory"):
         return opener(setup)
     check_engine(setup.name, engines)
-    parent = _RAM_DIRECTORY if os.access(_RAM_DIRECTORY, os.W_OK) else None
+    parent = _RAM_DIRECTORY if os.access(_RAM_DIRECTORY, os.W_OK) else temporary_root()
     place = leftovers.enter_context(tempfile.TemporaryDirectory(prefix="sadik-sim-", dir=parent))
     guest = opener(replace(setup, directory=f"{place}/{setup.name}", files=SystemFiles()))
     leftovers.callback(guest.close)

@@ -24,6 +24,7 @@ from sadik.config import ClusterConfig
 from sadik.env.clock import SystemClock
 from sadik.env.entropy import SystemEntropy
 from sadik.env.imports import PYTHON
+from sadik.env.temporary import temporary_root
 from sadik.ids import NodeId
 from sadik.settings import Address
 from sadik.testing.suites.rules import checks
@@ -121,7 +122,7 @@ class TransportSuite:
     def free(self) -> Iterator[Callable[[], Address]]:
         """A function that returns a new address to listen on."""
         # Not ``tmp_path``, because the path of a Unix socket has at most 107 bytes.
-        with tempfile.TemporaryDirectory(prefix="sadik-") as directory:
+        with tempfile.TemporaryDirectory(prefix="sadik-", dir=temporary_root()) as directory:
             has_paths, numbers = transport_named(self.name).has_paths, iter(range(100))
             yield lambda: Address.parse_peer(
                 f"{self.name}://{f'{directory}/{next(numbers)}' if has_paths else '127.0.0.1:0'}"
