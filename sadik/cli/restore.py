@@ -44,7 +44,7 @@ _MOVES_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
 _WITHOUT_ORIGIN: Final = "no parameters"
 """The error text of a node that does not know the origin query. It forgets deletes by age only."""
-_EXACT: Final[dict[str, object]] = {"exact": 1}
+_CONSISTENT: Final[dict[str, object]] = {"exact": 1}
 _JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
 
@@ -101,16 +101,16 @@ class RestoreRun:
         return list(dict.fromkeys(found))
 
     async def send(
-        self, packets: Packets, shown: Any, *, is_exact: bool = False, is_hinted: bool = False
+        self, packets: Packets, shown: Any, *, is_consistent: bool = False, is_hinted: bool = False
     ) -> None:
         """Send packets to all nodes in turn, some at once. Raises RemoteError.
 
         Args:
-            is_exact: The packets are of exact buckets. Each waits for the one before it.
+            is_consistent: The packets are of strongly consistent buckets, and are sent one at a time.
             is_hinted: The packets are of hints, which mostly repeat keys of the data.
         """
-        queue = asyncio.Semaphore(1 if is_exact else _PACKETS_PER_NODE * len(self.remotes))
-        query = _EXACT if is_exact else self.origin
+        queue = asyncio.Semaphore(1 if is_consistent else _PACKETS_PER_NODE * len(self.remotes))
+        query = _CONSISTENT if is_consistent else self.origin
         addresses = deque(remote.address for remote in self.remotes)
         async with asyncio.TaskGroup() as group:
             for _, packet in packets:
@@ -131,17 +131,19 @@ class RestoreRun:
     ) -> None:
         """Send a packet until a node accepts it. A retry is safe, because merging is idempotent."""
         ask = partial(remote.ask, "POST", "/v1/restore", headers=_BYTES, idempotent=True)
-        is_exact, waiting = query is _EXACT, [packet]
+        is_consistent, waiting = query is _CONSISTENT, [packet]
         try:
             while waiting and self.failure is None:
                 packet = waiting.pop()
-                if is_exact and self.oversized:
+                if is_consistent and self.oversized:
                     # A collection that lacks an element must stay unfinished, so a rerun completes it.
                     packet, removed = without_keys(packet, self.oversized)
                     self.counts.refuse(removed)
                     if not packet:
                         continue
-                if len(packet) > self.body_bytes_max and (parts := halves(packet, is_exact=is_exact)):
+                if len(packet) > self.body_bytes_max and (
+                    parts := halves(packet, is_consistent=is_consistent)
+                ):
                     waiting += reversed(parts)
                     continue
                 try:
@@ -152,7 +154,7 @@ class RestoreRun:
                         query = None
                         waiting.append(packet)
                     elif error.is_from_proxy and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-                        waiting += self._on_too_large(packet, error, is_exact=is_exact)
+                        waiting += self._on_too_large(packet, error, is_consistent=is_consistent)
                     else:
                         raise
         except RemoteError as error:
@@ -162,9 +164,9 @@ class RestoreRun:
             remote.stop_retrying()
             raise
 
-    def _on_too_large(self, packet: bytes, error: RemoteError, *, is_exact: bool) -> list[bytes]:
+    def _on_too_large(self, packet: bytes, error: RemoteError, *, is_consistent: bool) -> list[bytes]:
         """Handle a proxy's 413. Returns the packets to send instead, the first one last."""
-        if parts := halves(packet, is_exact=is_exact):
+        if parts := halves(packet, is_consistent=is_consistent):
             self.body_bytes_max = min(self.body_bytes_max, len(packet) * 3 // 4)
             return [*reversed(parts)]
         name = key_name(items_in(packet)[0])
@@ -233,7 +235,7 @@ def restore(
             asyncio.run(run.send(packets, lambda: progress.update(task, completed=merged.position)))
             asyncio.run(run.send(hinted, lambda: None, is_hinted=True))
             asyncio.run(
-                run.send(pieces, lambda: progress.update(task, completed=exact.position), is_exact=True)
+                run.send(pieces, lambda: progress.update(task, completed=exact.position), is_consistent=True)
             )
         # Users come last, so that applications cannot log in to a half-restored cluster.
         config = restore_config(session.remote, merged.engines, adds_users)

@@ -14,9 +14,9 @@ BODY_BYTES_MAX: Final = 1 << 20
 """The default limit of nginx and of its Kubernetes ingress."""
 
 
-def halves(packet: bytes, *, is_exact: bool) -> tuple[bytes, bytes] | None:
+def halves(packet: bytes, *, is_consistent: bool) -> tuple[bytes, bytes] | None:
     """Two packets that have the same effect in this order, or None if the packet cannot be split."""
-    if not is_exact:
+    if not is_consistent:
         batch = packets.decode_sets([packet])[0]
         if not (middle := batch.count // 2):
             return None
