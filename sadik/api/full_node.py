@@ -179,8 +179,23 @@ class FullNode(Node):
         self.conversions: Conversions = Conversions(
             members, store, self.pauses, participant, flusher, records, peers
         )
+        self._rebalancing_overview = MoveOverview(
+            members=members,
+            moves=self.moves,
+            peers=peers,
+            amount_of=lambda name: self.meter.amount(self.buckets.get(name)),
+            timeout_ms=timeout_ms,
+        )
         self.bucket_changes = BucketChanges(
-            members, store, sync, self.keyspace, flusher, records, self.pauses, self.conversions
+            members,
+            store,
+            sync,
+            self.keyspace,
+            flusher,
+            records,
+            self.pauses,
+            self.conversions,
+            self._rebalancing_overview.usages_of,
         )
         self.buckets.before_switch.subscribe(partial(save_late_writes, self))
         self.pauses.before_reply = self.conversions.yield_to_driver
@@ -194,7 +209,7 @@ class FullNode(Node):
         members, peers, timeout_ms = self.members, self.peers, self._timeout_ms
         self.about = StatusDocuments(self)
         self.administration = Administration(
-            overview=MoveOverview(members=members, moves=self.moves, peers=peers, timeout_ms=timeout_ms),
+            overview=self._rebalancing_overview,
             stops=StopClaims(peers, members.present, self.clock),
             members=members,
             about=self.about,

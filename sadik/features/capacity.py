@@ -1,23 +1,47 @@
-"""Estimates whether a node has the memory and disk space for more records, before a long copy begins."""
+"""Estimates whether a node has the memory and disk space for more records, before a long copy begins.
+
+The memory estimate is meant as an upper bound, because a node that ends just above its limit refuses writes.
+"""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from sadik.ids import NodeId, node_of
-from sadik.node.room import Room, Usage
+from sadik.members.layout import owners_of
+from sadik.members.plan import LayoutPlan
+from sadik.members.view import View
+from sadik.node.buckets.registry import BucketProperties
+from sadik.node.room import Amount, Room, Usage
 
 INDEX_BYTES: Final = 50
-"""The memory of one record in the index of the log engine."""
-_OBJECT_BYTES: Final = 250
-"""The memory of one record in the memory engine, beside its bytes."""
+"""The memory of one record in the index of the log engine: up to 41 bytes, and holes in the heap."""
+_OBJECT_BYTES: Final = 450
+"""The memory of one more record in the memory engine, beside its bytes.
+
+A node that gets a third more records takes 210 bytes for each, or 450 if its hash tables double.
+"""
+_BUFFERS_BYTES_MAX: Final = 16 << 20
+"""The memory of the pages in flight. Three sources with two pages of 1 MiB each were measured at 11 MiB."""
+_ONE_TABLE: Final = 1.75
+"""A bucket that is together has one table in the index. A node keeps memory free for a larger copy of it."""
+
+_Gain = tuple[NodeId, float, float]
+"""A process, and the records and bytes that it gets."""
+
+
+def memory_for(engine: str, records: float, size: float) -> float:
+    """The most memory that a node takes while it receives some records with ``size`` stored bytes."""
+    stored = {"log": INDEX_BYTES * records, "memory": _OBJECT_BYTES * records + size}.get(engine, 0)
+    # A page is held as a frame and as decoded records. The heap keeps a part of that memory afterwards.
+    return stored + min(2 * size, _BUFFERS_BYTES_MAX)
 
 
 def shortage_of(room: Room, records: float, size: float) -> str:
     """Say what the node lacks for some more records; empty if they fit."""
-    more = {"log": INDEX_BYTES * records, "memory": _OBJECT_BYTES * records + size}.get(room.engine, 0)
+    more = memory_for(room.engine, records, size)
     if more and 0 < room.memory_max_bytes < room.memory_bytes + more:
         needed, limit = _mib(room.memory_bytes + more), room.memory_max_bytes >> 20
         return f"would need about {needed} MiB of memory, and its --memory-max is {limit} MiB"
@@ -26,29 +50,83 @@ def shortage_of(room: Room, records: float, size: float) -> str:
     return ""
 
 
-def shortages(
+def layout_shortages(
+    plan: LayoutPlan,
     usages: Mapping[NodeId, Usage],
-    held: Mapping[NodeId, int],
-    gained: Mapping[NodeId, int],
-    index_factor: float = 1,
+    together: Iterable[tuple[BucketProperties, Mapping[NodeId, Amount]]] = (),
 ) -> list[str]:
-    """A sentence for each node that has no room for its new partitions. These count with the mean size.
+    """Describe each node that lacks the capacity for the partitions that a plan gives it.
 
     Args:
-        usages: By process. Nodes that are missing here are not checked.
-        held, gained: By process, the replicas of partitions that it has now, and that it gets.
-        index_factor: The new records take this many times the usual memory.
+        usages: By process. Missing nodes are not checked.
+        together: The buckets that have all their keys in one partition, with their data by process. Each
+            counts for the new replicas of that partition. Other data counts with its mean per partition.
     """
-    replicas = max(1, sum(held.get(name, 0) for name in usages))
-    records = index_factor * sum(usage.held.records for usage in usages.values()) / replicas
-    size = sum(usage.held.size for usage in usages.values()) / replicas
-    by_node = Counter[NodeId]()
+    spread = {name: usage.held for name, usage in usages.items()}
+    gains: list[_Gain] = []
+    for properties, amounts in together:
+        for name, amount in amounts.items():
+            spread[name] = Amount(spread[name].records - amount.records, spread[name].size - amount.size)
+        before, after = (
+            {layout.names[number] for number in owners_of(layout, properties.n)[properties.partition or 0]}
+            for layout in (plan.before, plan.after)
+        )
+        records, size = max(amounts.values(), default=Amount(0, 0))
+        gains += [(name, _ONE_TABLE * records, size) for name in sorted(after - before)]
+    held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
+    return _shortages(usages, [*gains, *_mean_gains(spread, held, plan.receives)])
+
+
+def bucket_shortages(
+    view: View,
+    usages: Mapping[NodeId, Usage],
+    before: BucketProperties,
+    after: BucketProperties,
+    *,
+    is_copy: bool,
+) -> list[str]:
+    """Describe each node that lacks the capacity for its replicas of a bucket with other properties.
+
+    Args:
+        usages: By process, with only this bucket's data as ``held``. Missing nodes are not checked.
+        is_copy: The nodes store all keys again, and not only those that they lack.
+    """
+    held, wanted = _replicas(view, before), _replicas(view, after)
+    amounts = {name: usage.held for name, usage in usages.items()}
+    gains = _mean_gains(amounts, held, wanted if is_copy else wanted - held)
+    factor = _ONE_TABLE if after.together else 1
+    return _shortages(usages, [(name, factor * records, size) for name, records, size in gains])
+
+
+def _replicas(view: View, properties: BucketProperties) -> Counter[NodeId]:
+    """Each node's share of a bucket, in partitions. The one partition of ``together`` counts for all."""
+    primaries = view.targets(properties.n).primaries
+    if properties.together:
+        primaries = primaries[[properties.partition or 0] * len(primaries)]
+    return Counter([view.nodes[number] for number in primaries.ravel().tolist()])
+
+
+def _mean_gains(
+    amounts: Mapping[NodeId, Amount], held: Mapping[NodeId, int], gained: Mapping[NodeId, int]
+) -> Iterator[_Gain]:
+    """Yield the data of new partitions at the mean size. ``held`` and ``gained`` count partitions."""
+    replicas = max(1, sum(held.get(name, 0) for name in amounts))
+    records = sum(amount.records for amount in amounts.values()) / replicas
+    size = sum(amount.size for amount in amounts.values()) / replicas
     for name, count in gained.items():
-        by_node[node_of(name)] += count
+        yield name, count * records, count * size
+
+
+def _shortages(usages: Mapping[NodeId, Usage], gains: Iterable[_Gain]) -> list[str]:
+    """Check each node against the gains of all its processes, because they share its memory and disk."""
+    records, sizes = defaultdict[NodeId, float](float), defaultdict[NodeId, float](float)
+    for name, count, size in gains:
+        records[node_of(name)] += count
+        sizes[node_of(name)] += size
     return [
         f"node {node} {shortage}"
-        for node, count in sorted(by_node.items())
-        if node in usages and (shortage := shortage_of(usages[node].room, count * records, count * size))
+        for node in sorted(records.keys() & usages.keys())
+        if (shortage := shortage_of(usages[node].room, records[node], sizes[node]))
     ]
 
 

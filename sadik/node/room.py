@@ -55,14 +55,16 @@ class UsageMeter:
 
     def usage(self, bucket: Bucket | None = None) -> Usage:
         """The room, and the data of one bucket or of all."""
-        engine, statistics, free = self._engine, self._engine.statistics(), None
+        statistics, free = self._engine.statistics(), None
         with suppress(OSError):
             free = self.disk_free_bytes()
         if free is not None:
             # The log refuses writes before it uses its reserve.
             free = max(0, free - reserve_of(statistics.stored_bytes + free, self.segment_bytes_max))
-        held = Amount(statistics.keys, statistics.live_bytes)
-        if bucket is not None:
-            spaces = bucket.space, bucket.space | ELEMENTS
-            held = Amount(sum(map(engine.count, spaces)), sum(map(engine.count_bytes, spaces)))
+        held = Amount(statistics.keys, statistics.live_bytes) if bucket is None else self.amount(bucket)
         return Usage(Room(statistics.engine, self._memory.used_bytes, self._memory.bytes_max, free), held)
+
+    def amount(self, bucket: Bucket) -> Amount:
+        """The data of one bucket in this process."""
+        spaces = bucket.space, bucket.space | ELEMENTS
+        return Amount(sum(map(self._engine.count, spaces)), sum(map(self._engine.count_bytes, spaces)))

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from sadik.errors import InvalidRequest
-from sadik.features.capacity import INDEX_BYTES, shortages
+from sadik.features.capacity import layout_shortages, memory_for, shortage_of
+from sadik.members.plan import compare
 from sadik.node.room import Amount, Room, Usage
 from tests.commands.nodes import serving
 from tests.features.keyspace.stories import set_properties
+from tests.members.layouts import layout_of, nodes_of
 from tests.node.cluster import run
 
-KEYS, LIMIT = 400, 64 << 20
+KEYS, RECORD_BYTES, MIB, LIMIT = 400, 110, 1 << 20, 64 << 20
 
 
 def leave_room(node, what, records):
+    size = records * RECORD_BYTES
     if what == "memory":
-        node.store.memory.note(LIMIT - records * INDEX_BYTES, LIMIT)
+        node.store.memory.note(LIMIT - int(memory_for("log", records, size)), LIMIT)
     else:
-        held = node.meter.usage(node.buckets.get(b"0")).held
-        node.meter.disk_free_bytes = lambda: records * held.size // held.records
+        node.meter.disk_free_bytes = lambda: size
 
 
 async def write(nodes):
@@ -67,6 +71,68 @@ def test_a_conversion_without_room_leaves_the_bucket_as_it_was(what):
 def test_a_full_node_that_gets_nothing_blocks_no_move_and_processes_share_their_room():
     full = Usage(Room("log", 2 * LIMIT, LIMIT, 0), Amount(100, 1000))
     new = Usage(Room("log", 0, LIMIT, 500), Amount(0, 0))
-    usages = {"a": full, "b": new, "b~2": new}
-    assert shortages(usages, {"a": 10}, {"a": 0, "b": 4}) == []
-    assert len(shortages(usages, {"a": 10}, {"b": 4, "b~2": 4})) == 1
+    layout = layout_of(nodes_of(1))
+    (name,) = layout.names
+    usages = {name: full, "b": new, "b~2": new}
+    plan = compare(layout, layout, ())
+    share = layout.partitions * 4 // 10
+    assert layout_shortages(replace(plan, receives={name: 0, "b": share}), usages) == []
+    assert len(layout_shortages(replace(plan, receives={"b": share, "b~2": share}), usages)) == 1
+
+
+@pytest.mark.parametrize(
+    ("engine", "records", "size_mib", "taken_mib"),
+    [
+        ("log", 50_000, 5.4, 4.9),
+        ("log", 375_000, 40.8, 16.8),
+        ("log", 7_500, 8.3, 5.9),
+        ("log", 25_000, 27.6, 11.4),
+        ("log", 250, 23.2, 11.3),
+        ("memory", 50_000, 3.9, 24.0),
+        ("memory", 175_000, 13.7, 88.7),
+        ("memory", 25_000, 26.7, 41.6),
+    ],
+)
+def test_the_estimate_covers_what_real_nodes_took(engine, records, size_mib, taken_mib):
+    """Each row is the peak growth of a real node while one of four nodes left."""
+
+    def shortage(free_mib):
+        return shortage_of(Room(engine, LIMIT, LIMIT + int(free_mib * MIB), None), records, size_mib * MIB)
+
+    assert "MiB of memory" in shortage(taken_mib)
+    assert shortage(1.1 * taken_mib + 16) == ""
+
+
+@pytest.mark.parametrize("what", ["memory", "disk"])
+def test_n_is_not_raised_without_capacity_at_the_new_replicas(what):
+    async def story():
+        async with serving(4, "plain") as nodes:
+            await write(nodes)
+            caller = nodes.caller("n2")
+            await caller("SELECT", 1)
+            await caller.pipeline([["SET", f"k{number}", "v"] for number in range(4 * KEYS)])
+            await caller("SELECT", 0)
+            leave_room(nodes.node("n1"), what, KEYS // 5)
+            text = (await set_properties(caller, n=4)).text
+            assert ("for n=4, node n1 would need" in text, what in text) == (True, True)
+            assert nodes.node("n2").buckets.get(b"0").properties.n == 3
+            # This is enough for the last quarter of this bucket, but not of both.
+            leave_room(nodes.node("n1"), what, KEYS)
+            assert (await set_properties(caller, n=4))["n"] == 4
+
+    run(story())
+
+
+def test_a_bucket_that_is_together_counts_in_full_for_its_new_replica_only():
+    async def story():
+        async with serving(4, "plain") as nodes:
+            partition = (await set_properties(nodes.caller("n1"), together=True))["partition"]
+            await write(nodes)
+            replicas = nodes.node("n1").members.view.owners(partition, 3)
+            (new,) = {*nodes.names} - {*replicas}
+            for name in nodes.names:
+                leave_room(nodes.node(name), "memory", 3 * KEYS // 4 if name == new else 1)
+            plan = await nodes.node("n1").administration.stage({"action": "leave", "node": replicas[0]})
+            assert [one[:18] for one in plan["warnings"]] == [f"node {new} would need"]
+
+    run(story())

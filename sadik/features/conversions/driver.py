@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -22,7 +21,7 @@ from sadik.comms.endpoint import all_replies
 from sadik.comms.peers import Peers
 from sadik.env.awaiting import until
 from sadik.errors import InvalidRequest, LimitReached, SadikError, StorageError, Unavailable
-from sadik.features.capacity import shortages
+from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.records import ExactRecords
 from sadik.features.conversions.messages import Action, ConvertReply, ConvertRequest, Step
 from sadik.features.conversions.participant import ConversionParticipant, source_of
@@ -32,7 +31,6 @@ from sadik.ids import NodeId, node_of
 from sadik.members import levels
 from sadik.members.membership import Membership
 from sadik.members.state import absence_advice
-from sadik.members.view import View
 from sadik.node.background import WorkProgress
 from sadik.node.buckets.facts import Conversion, ConversionPhase, spare_of
 from sadik.node.buckets.registry import BucketProperties
@@ -75,8 +73,6 @@ _PAUSED_MS: Final = 10_000
 _SEND_WEIGHT: Final = 2
 """Sending a record takes about this many times as long as comparing it."""
 _RETRY_NS: Final = 1_000_000_000
-_ONE_TABLE: Final = 1.75
-"""A bucket that is together has one table in the index. A node keeps memory free for a larger copy of it."""
 _HINTS_ROUNDS: Final = 40
 _PAUSED_HINTS_ROUNDS: Final = 4
 _HINTS_PAUSE_S: Final = 0.25
@@ -85,14 +81,6 @@ _MOVE_ROUND_TRIPS: Final = 20
 _OPEN_MS: Final = 10_000
 _OPEN_ROUND_TRIPS: Final = 12
 """Enough for two elections, because the first one may fail."""
-
-
-def _replicas(view: View, properties: BucketProperties) -> Counter[NodeId]:
-    """Each node's share of a bucket, in partitions. The one partition of ``together`` counts for all."""
-    primaries = view.targets(properties.n).primaries
-    if properties.together:
-        primaries = primaries[[properties.partition or 0] * len(primaries)]
-    return Counter([view.nodes[number] for number in primaries.ravel().tolist()])
 
 
 class Conversions(Feature):
@@ -418,8 +406,7 @@ class Conversions(Feature):
     def _check_room(self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]) -> None:
         """Raise ``LimitReached`` unless the copy fits."""
         view, usages = self._members.view, {node: one.usage for node, one in replies.items() if one.usage}
-        held, gained = _replicas(view, self._buckets.get(name).properties), _replicas(view, target)
-        if found := shortages(usages, held, gained, _ONE_TABLE if target.together else 1):
+        if found := bucket_shortages(view, usages, self._buckets.get(name).properties, target, is_copy=True):
             raise LimitReached(f"for a copy of the bucket, {found[0]}")
 
     async def _call_off_orphan(self, name: bytes, known: Conversion) -> None:

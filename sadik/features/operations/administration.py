@@ -17,7 +17,7 @@ import msgspec
 
 from sadik.comms.peers import Peers
 from sadik.errors import InvalidRequest, Unavailable
-from sadik.features.capacity import shortages
+from sadik.features.capacity import layout_shortages
 from sadik.features.keyspace.scattering import at_risk, is_scattered, still_whole, warning
 from sadik.features.operations.bucket_summaries import count_like, sample_buckets
 from sadik.features.operations.rebalancing import MoveOverview
@@ -369,13 +369,17 @@ class Administration:
             )
 
     async def _plan(self) -> LayoutPlan:
-        parts = await self._overview.parts()
+        together = {name: bucket.properties for name, bucket in self._buckets.together.items()}
+        parts = await self._overview.parts(together)
         size = max(part.partition_bytes for part in parts.values())
         await self._members.plan_ahead()
         plan, view = self._members.plan(size), self._members.view
         usages = {node: part.usage for node, part in parts.items() if part.usage is not None}
-        held = dict(zip(plan.before.names, plan.before.held()[0].tolist(), strict=True))
-        plan = replace(plan, shortages=shortages(usages, held, plan.receives))
+        amounts = [
+            (properties, {node: parts[node].buckets[name] for node in usages if name in parts[node].buckets})
+            for name, properties in together.items()
+        ]
+        plan = replace(plan, shortages=layout_shortages(plan, usages, amounts))
         down = {node for node, up in zip(view.nodes, view.up, strict=True) if not up}
         if plan.refusal or not down:
             return plan

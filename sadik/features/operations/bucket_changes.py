@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import msgspec
 import numpy as np
@@ -11,21 +11,25 @@ import numpy as np
 from sadik.causality.resolvers import load_resolver
 from sadik.errors import InvalidRequest, LimitReached, SadikError, Unavailable
 from sadik.features.access.rights import refuse_spare
+from sadik.features.capacity import bucket_shortages
 from sadik.features.consistent.records import ExactRecords
 from sadik.features.consistent.service import BUCKETS_MAX
 from sadik.features.conversions.driver import Conversions
 from sadik.features.keyspace.flushing import BucketFlusher
 from sadik.features.keyspace.requests import NOTHING_DONE, BucketRequests
+from sadik.ids import NodeId
+from sadik.members.copies import Copies
 from sadik.members.membership import Membership
 from sadik.members.view import View
 from sadik.node.buckets.facts import SPARE_PREFIX
 from sadik.node.buckets.key_placement import are_placed_alike
-from sadik.node.buckets.registry import BucketProperties, check_properties
+from sadik.node.buckets.registry import Bucket, BucketProperties, check_properties
 from sadik.node.data.store import Store
 from sadik.node.keyspace import pauses
 from sadik.node.keyspace.pauses import WritePauses, being_converted
 from sadik.node.keyspace.property_changes import PropertyChange, PropertyChanges
 from sadik.node.quorums.options import RequestOptions
+from sadik.node.room import Usage
 from sadik.storage.service import SyncService
 
 
@@ -42,12 +46,14 @@ class BucketChanges(PropertyChanges):
         exact: ExactRecords,
         paused: WritePauses,
         conversions: Conversions,
+        usages_of: Callable[[bytes], Awaitable[Mapping[NodeId, Usage]]],
     ) -> None:
         super().__init__(members, store, sync, paused, whole.count)
         self._whole = whole
         self._flusher = flusher
         self._exact = exact
         self._conversions = conversions
+        self._usages_of = usages_of
 
     async def flush(self, buckets: Sequence[bytes]) -> None:
         """Hide everything that is in the buckets now, on every live node.
@@ -107,6 +113,15 @@ class BucketChanges(PropertyChanges):
             if is_resized:
                 await self._conversions.wait_for_move()
             await self._conversions.run(bucket, properties, change.named)
+
+    async def _resize(self, bucket: Bucket, n: Copies) -> bool:
+        """Change N like the base class. Raises ``LimitReached`` if a new replica lacks the capacity."""
+        name, before = bucket.name, bucket.properties
+        if n != before.n and self._members.view.layout.is_settled:
+            usages, after = await self._usages_of(name), msgspec.structs.replace(before, n=n)
+            if found := bucket_shortages(self._members.view, usages, before, after, is_copy=False):
+                raise LimitReached(f"for n={n}, {found[0]}; {NOTHING_DONE}")
+        return await super()._resize(bucket, n)
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
         known = self._buckets.get(bucket)

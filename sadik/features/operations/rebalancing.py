@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from sadik.comms.endpoint import Endpoint, replies_in
@@ -15,21 +16,37 @@ from sadik.members.layout import STEP_NAMES
 from sadik.members.membership import Membership
 from sadik.node.rebalancing.moves import MoveService
 from sadik.node.rebalancing.statistics import MoveStatistics
+from sadik.node.room import Amount, Usage
 
 _ASSUMED_BYTES_PER_SECOND: Final = 5 << 20
 """The assumed rate of a move until one is measured: that of a small node with clients."""
 
 
 class MovesRequest(Packed, frozen=True):
-    """MOVES: asks for a node's progress. ``bytes_per_second_max`` sets its limit, unless it is None."""
+    """MOVES: asks for a node's progress.
+
+    Attributes:
+        bytes_per_second_max: Sets its limit, unless it is None.
+        buckets: The buckets whose data it should measure.
+    """
 
     bytes_per_second_max: int | None = None
+    buckets: tuple[bytes, ...] = ()
 
 
 class MoveOverview:
     """Gathers the progress of a move from all nodes, and reports that of this node."""
 
-    def __init__(self, *, members: Membership, moves: MoveService, peers: Peers, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        *,
+        members: Membership,
+        moves: MoveService,
+        peers: Peers,
+        amount_of: Callable[[bytes], Amount],
+        timeout_ms: int,
+    ) -> None:
+        self._amount_of = amount_of
         self._members = members
         self._moves = moves
         self._bytes_per_second = _ASSUMED_BYTES_PER_SECOND
@@ -40,12 +57,22 @@ class MoveOverview:
     def _answer(self, sender: NodeId, request: MovesRequest) -> MoveStatistics:
         if request.bytes_per_second_max is not None:
             self._moves.limit(request.bytes_per_second_max)
-        return self._moves.statistics()
+        return replace(
+            self._moves.statistics(), buckets={name: self._amount_of(name) for name in request.buckets}
+        )
 
-    async def parts(self) -> dict[NodeId, MoveStatistics]:
-        """The statistics of all members that answer, including this one."""
+    async def parts(self, buckets: Iterable[bytes] = ()) -> dict[NodeId, MoveStatistics]:
+        """The statistics of all members that answer, including this one, with their data of some buckets."""
         nodes = sorted({*self._members.present(), self._members.me})
-        return replies_in(await self._endpoint.ask_all(nodes, MovesRequest()))
+        return replies_in(await self._endpoint.ask_all(nodes, MovesRequest(buckets=tuple(buckets))))
+
+    async def usages_of(self, bucket: bytes) -> dict[NodeId, Usage]:
+        """The usage of each member with only one bucket's data. Omits older versions and silent nodes."""
+        return {
+            node: part.usage._replace(held=part.buckets[bucket])
+            for node, part in (await self.parts([bucket])).items()
+            if part.usage and bucket in part.buckets
+        }
 
     async def document(self) -> dict[str, Any]:
         """The JSON document of the current or last move, with an entry for each node."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sadik.node.background import WorkProgress
-from sadik.node.room import Usage
+from sadik.node.room import Amount, Usage
+
+_ByBucket = dict[bytes, Amount]
+"""An alias, because a field hides the type ``bytes`` inside the class."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +36,7 @@ class MoveStatistics:
         bytes_given_back_total: Removed by cleanup, since the process started.
         usage: The room and all data of the node. None from earlier versions.
         work: The node's other work on many keys.
+        buckets: The data of the buckets that the request names. Empty from earlier versions.
     """
 
     step: str = "settled"
@@ -51,3 +55,4 @@ class MoveStatistics:
     bytes_given_back_total: int = 0
     usage: Usage | None = None
     work: tuple[WorkProgress, ...] = ()
+    buckets: _ByBucket = field(default_factory=dict)

@@ -151,7 +151,7 @@ async def test_a_copy_needs_a_settled_layout():
 
 @pytest.mark.parametrize(
     ("partition", "memory_bytes", "fits"),
-    [(None, 15_000, True), (None, 14_000, False), (0, 1, True), (1, 34_000, False), (1, 35_000, True)],
+    [(None, 15_600, True), (None, 15_000, False), (0, 1, True), (1, 35_000, False), (1, 35_800, True)],
 )
 @in_virtual_time
 async def test_the_new_replicas_need_room_for_the_copy(partition, memory_bytes, fits):
