@@ -2,7 +2,8 @@
 
 The manual shows nodes n1, n2, ... on the demo's ports, and 12345 as the process id of n3. ``Deployment.run``
 replaces these, and adds what every command needs in such a cluster: the CA and the credentials. It changes
-nothing else, and it repeats no command that changes something.
+nothing else, and it repeats no command that changes something. The nodes and ``sadik`` run in a setting of
+``settings.py``.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import os
 import re
 import shlex
 import ssl
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import chdir, closing, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
@@ -28,6 +30,7 @@ from tests.examples import FIRST_PORT, PID, Shell, matches
 from tests.system.cluster_harness import HTTP_TIMEOUT_S, Cluster, ClusterNode, wait_until
 from tests.system.conftest import needs
 from tests.system.recipes.manual import Block, Section
+from tests.system.recipes.settings import Plain
 
 MARKS: Final = [pytest.mark.deep, pytest.mark.timeout(900), *map(needs, ("redis-cli", "curl", "openssl"))]
 CERTIFICATES: Final = Section("security.md", "A CA and certificates")
@@ -57,9 +60,15 @@ class SecuredNode(ClusterNode):
 
     Attributes:
         typed: The arguments from the manual, if the node was started by one of its commands.
+        sandbox: The setting's command, which runs ``wrapper``.
     """
 
     typed: list[str] = field(default_factory=list)
+    sandbox: Sequence[str] = ()
+
+    def start(self, *, wait: bool = True) -> ClusterNode:
+        with mock.patch.object(self, "wrapper", (*self.sandbox, *self.wrapper)):
+            return super().start(wait=wait)
 
     def arguments(self) -> list[str]:
         return [*self.typed, *self.options] if self.typed else super().arguments()
@@ -137,13 +146,21 @@ class Deployment(Cluster):
     """
 
     def __init__(
-        self, home: Path, buckets: Sequence[str], zones: Sequence[str], options: Sequence[str]
+        self, setting: Plain, buckets: Sequence[str], zones: Sequence[str], options: Sequence[str]
     ) -> None:
-        super().__init__(home / "sadik-data", _NODES, zones=zones, options=[*TLS, *SECRET, *options])
-        self.nodes = [SecuredNode(**vars(node) | {"tree": home}) for node in self.nodes]
+        self.setting, home = setting, setting.home
+        super().__init__(setting.volume, _NODES, zones=zones, options=[*TLS, *SECRET, *options])
+        self.nodes = [
+            SecuredNode(**vars(node) | {"tree": home}, sandbox=setting.sandbox) for node in self.nodes
+        ]
         self.home, self.application = home, Application(home, buckets)
         self._shell, self._variables = Shell(home, self[0].http_port - 1), {}
         self._shell.run(_CLIENTS)
+        (program := home / "bin" / "sadik").parent.mkdir()
+        command = shlex.join([*setting.sandbox, str(Path(sys.executable).with_name("sadik"))])
+        program.write_text(f'#!/bin/sh\nCOLUMNS=1000 exec {command} "$@"\n')
+        program.chmod(0o755)
+        self._shell.run(f"PATH={program.parent}:$PATH")
 
     def close(self) -> None:
         self._shell.close()
@@ -152,8 +169,12 @@ class Deployment(Cluster):
     def make_credentials(self) -> None:
         self.follow(CERTIFICATES.blocks[0])
         self.run(USERS["head -c"])
-        self.run("export SADIK_NODE=127.0.0.1:7380 SADIK_TLS_CA=ca.pem")
+        self.connect()
         self.use_secret("secret")
+
+    def connect(self) -> None:
+        """Give the operator the cluster's address. A proxy reads ``ca.pem`` again."""
+        self.run(f"export {self.setting.connect(self.nodes)}")
 
     def use_secret(self, file: str) -> None:
         """Switch the operator to the secret in a file."""
@@ -228,12 +249,12 @@ class Deployment(Cluster):
     def commit_plan(self) -> None:
         self.run("sadik commit PLAN --wait")
 
-    def follow(self, block: Block) -> None:
+    def follow(self, block: Block, **names: str) -> None:
         """Run a block. The numbers in tables of ``sadik`` depend on the data, so those are not compared."""
         for command, shown in block:
 
             def shows_it(command: str = command, shown: str = shown) -> bool:
-                found = self.run(command)
+                found = self.run(command, **names)
                 is_compared = shown and (_WAITS.match(command) or not command.startswith("sadik"))
                 assert not is_compared or matches(shown, found), f"$ {command}\n{found}"
                 return True
@@ -254,14 +275,19 @@ class Deployment(Cluster):
             typed = re.sub(r"(?<=commit )(PLAN|\d+)", lambda _: self._plan_name(), typed)
         if typed.startswith("sadik-node"):
             return self._start(shlex.split(typed.partition(" 2>")[0])[1:])
-        if typed.startswith("sadik ") and not re.search(r"[|&;<>$]", typed):
+        if re.match(r"sadik (repair|hints) .*--all", typed):
+            # These commands connect to every node themselves, so they cannot use a proxy.
+            typed = typed.replace("sadik", f"sadik --node 127.0.0.1:{self[0].http_port}", 1)
+        if typed.startswith("sadik --node"):
+            typed = typed.replace("sadik", "sadik --tls-ca ca.pem", 1)
+        if typed.startswith("sadik ") and not self.setting.sandbox and not re.search(r"[|&;<>$]", typed):
             found, output = self._run_here(shlex.split(typed, comments=True)[1:])
         else:
             output, _, last = self._shell.run(f'{typed}\necho " $?"').rpartition(" ")
             found = int(last)
             if typed.startswith("export"):
                 self._variables = dict(re.findall(r"^(SADIK_\w+)=(.*)", self._shell.run("env"), re.M))
-        print(f"$ {typed}\n{output}")  # pytest shows the session if the test fails.
+        print(f"$ {typed}\n{output[-5000:]}")  # pytest shows the session if the test fails.
         assert found == code, f"$ {typed}\n{output}"
         return output
 
@@ -338,7 +364,7 @@ class Deployment(Cluster):
 
 @contextmanager
 def deployed(
-    home: Path,
+    setting: Plain,
     count: int = 3,
     *,
     buckets: Sequence[str] = ("0",),
@@ -346,7 +372,7 @@ def deployed(
     options: Sequence[str] = ("--partitions", "64"),
 ) -> Iterator[Deployment]:
     """A running cluster of ``count`` nodes, whose application has written to some buckets."""
-    with Deployment(home, buckets, zones, options) as cluster:
+    with Deployment(setting, buckets, zones, options) as cluster:
         cluster.make_credentials()
         cluster.form_cluster(count)
         cluster.add_application()

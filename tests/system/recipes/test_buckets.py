@@ -15,8 +15,8 @@ CONVERT = Section("buckets.md", "Convert a bucket")
 REMOVE = Section("buckets.md", "Remove a bucket")
 
 
-def test_a_bucket_is_changed_converted_and_removed(tmp_path):
-    with deployed(tmp_path, buckets=("0", "sessions", "carts")) as cluster:
+def test_a_bucket_is_changed_converted_and_removed(setting):
+    with deployed(setting, buckets=("0", "sessions", "carts")) as cluster:
         cluster.follow(PROPERTIES.blocks[0])
         assert "sessions" in cluster.run(PROPERTIES["sadik bucket list"])
         cluster.check()

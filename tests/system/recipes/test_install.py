@@ -1,4 +1,4 @@
-"""The systemd recipe of docs/install.md, without systemd and in a directory instead of ``/``."""
+"""The systemd recipe of docs/install.md, under the unit's filter, and in a directory instead of ``/``."""
 
 from __future__ import annotations
 
@@ -10,19 +10,21 @@ import pytest
 from tests.examples import ROOT
 from tests.system.recipes.deployment import MARKS, TLS, Deployment
 from tests.system.recipes.manual import Section
+from tests.system.recipes.settings import Unit
 
 pytestmark = [*MARKS, pytest.mark.torture]
 
 SYSTEMD = Section("install.md", "systemd")
 
 
-def test_three_machines_form_a_cluster(tmp_path):
+@pytest.mark.parametrize("setting", [Unit], indirect=True)
+def test_three_machines_form_a_cluster(setting, tmp_path):
     def below_home(text):
         return re.sub(r"(?<![\w.])/(etc|var)/", rf"{tmp_path}/\1/", text)
 
     accounts, configuration, _, first_layout = SYSTEMD.blocks
     unit = (ROOT / "docs/deploy/sadik.service").read_text()
-    with Deployment(tmp_path, ["0"], ["default"], []) as cluster:
+    with Deployment(setting, ["0"], ["default"], []) as cluster:
         cluster.make_credentials()
         for command, _ in accounts:
             if not re.search("useradd|chown", command):

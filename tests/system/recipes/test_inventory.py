@@ -11,7 +11,7 @@ from tests.system.recipes.manual import Section, sections
 
 PAGES = (
     *("operations.md", "moving-data.md", "sites.md", "security.md", "buckets.md", "install.md"),
-    *("troubleshooting.md", "how-large.md"),
+    *("troubleshooting.md", "how-large.md", "backup.md"),
 )
 ELSEWHERE = {
     ("operations.md", "Before you stop a node"): "tests/system/test_can_stop.py",

@@ -22,8 +22,8 @@ PLACEMENT = Section("moving-data.md", "Change the placement")
 PROCESSES = Section("how-large.md", "Change the number")
 
 
-def test_a_cluster_grows_and_shrinks(tmp_path):
-    with deployed(tmp_path) as cluster:
+def test_a_cluster_grows_and_shrinks(setting):
+    with deployed(setting) as cluster:
         cluster.follow(ADD.blocks[0])
         cluster.check()
 
@@ -55,8 +55,8 @@ def follow_advice(cluster, name):
     cluster.check()
 
 
-def test_other_layout_changes(tmp_path):
-    with deployed(tmp_path, buckets=("0", "locks")) as cluster:
+def test_other_layout_changes(setting):
+    with deployed(setting, buckets=("0", "locks")) as cluster:
         cluster.run("sadik bucket set locks --consistent")
         cluster.launch("n5", "n6")
         cluster.run(GOALS["sadik join"])
@@ -95,12 +95,12 @@ def test_other_layout_changes(tmp_path):
         follow_advice(cluster, "n5")
 
 
-def test_nodes_that_do_not_come_back(tmp_path):
+def test_nodes_that_do_not_come_back(setting):
     def wait_blocked(message):
         pattern = ".*".join(map(re.escape, message.split("...")))
         wait_until(lambda: re.search(pattern, cluster.run("sadik moves")), 60, message, every_s=0.3)
 
-    with deployed(tmp_path, buckets=("0", "locks")) as cluster:
+    with deployed(setting, buckets=("0", "locks")) as cluster:
         cluster.run("sadik bucket set locks --consistent")
         cluster.lose("n3")
         cluster.diagnosis("sadik replace")
@@ -126,6 +126,10 @@ def test_nodes_that_do_not_come_back(tmp_path):
         cluster.run("sadik repair --all")
         cluster.lose("n2", "n6")
         cluster.launch("n5", "n7")
+        cluster.run("sadik join n5")
+        cluster.run(f"sadik commit PLAN {LOST['--force']}")
+        wait_blocked(LOST["most replicas"])
+        cluster.run(LOST["sadik plan --revert --force"])
         cluster.run("sadik replace n2 n5")
         cluster.run("sadik replace n6 n7")
         assert "agree to layout" in cluster.run("sadik commit PLAN", 1)

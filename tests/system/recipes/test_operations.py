@@ -60,8 +60,8 @@ def start_once_with(cluster: Deployment, name: str, option: str) -> None:
     node.options.remove(option)
 
 
-def test_a_node_is_rebuilt_after_a_lost_disk_and_after_the_horizon(tmp_path):
-    with deployed(tmp_path, buckets=("0", "locks")) as cluster:
+def test_a_node_is_rebuilt_after_a_lost_disk_and_after_the_horizon(setting):
+    with deployed(setting, buckets=("0", "locks")) as cluster:
         cluster.follow(CONSISTENT.blocks[0])
         cluster.check()
         cluster.follow(REPLACE.blocks[0])
@@ -92,8 +92,8 @@ def test_a_node_is_rebuilt_after_a_lost_disk_and_after_the_horizon(tmp_path):
         cluster.check()
 
 
-def test_an_old_snapshot_is_refused_until_the_operator_accepts_it(tmp_path):
-    with deployed(tmp_path) as cluster:
+def test_an_old_snapshot_is_refused_until_the_operator_accepts_it(setting, tmp_path):
+    with deployed(setting) as cluster:
         node, snapshot = cluster[2], tmp_path / "snapshot"
         assert node.stop() == 0
         shutil.copytree(node.directory, snapshot)
@@ -147,8 +147,8 @@ SMALL_SEGMENTS = (
 SEGMENT = "log/0000000002.segment"
 
 
-def test_lost_segments_are_fetched_from_other_replicas(tmp_path):
-    with deployed(tmp_path, options=SMALL_SEGMENTS) as cluster:
+def test_lost_segments_are_fetched_from_other_replicas(setting):
+    with deployed(setting, options=SMALL_SEGMENTS) as cluster:
         keys, node = fill_segments(cluster), cluster[2]
         assert node.stop() == 0
         for path in node.directory.glob(SEGMENT.replace("segment", "*")):
@@ -162,8 +162,8 @@ def test_lost_segments_are_fetched_from_other_replicas(tmp_path):
         cluster.check()
 
 
-def test_a_single_node_gets_its_file_back_or_accepts_the_loss(tmp_path):
-    with deployed(tmp_path, 1, options=SMALL_SEGMENTS) as cluster:
+def test_a_single_node_gets_its_file_back_or_accepts_the_loss(setting, tmp_path):
+    with deployed(setting, 1, options=SMALL_SEGMENTS) as cluster:
         keys, node, kept = fill_segments(cluster), cluster[0], tmp_path / "kept"
         assert node.stop() == 0
         (node.directory / SEGMENT).rename(kept)
@@ -193,9 +193,9 @@ def fill_until_refused(cluster: Deployment, value: str, batch: int) -> None:
                 client.mset({f"{number}": value for number in range(first, first + batch)})
 
 
-def test_full_memory_is_relieved_by_a_higher_limit(tmp_path):
+def test_full_memory_is_relieved_by_a_higher_limit(setting):
     limit = MEMORY["--memory-max"]
-    with deployed(tmp_path, 1, options=("--partitions", "64", limit, "90MiB")) as cluster:
+    with deployed(setting, 1, options=("--partitions", "64", limit, "90MiB")) as cluster:
         fill_until_refused(cluster, "v", 2000)
         assert f"raise {limit}" in cluster.diagnosis("memory")
         cluster.application.read(cluster[0])
@@ -216,8 +216,8 @@ def small_disk(tmp_path):
     subprocess.run(["umount", "-l", disk], check=True)
 
 
-def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, tmp_path):
-    with deployed(tmp_path, options=SMALL_SEGMENTS) as cluster:
+def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, setting):
+    with deployed(setting, options=SMALL_SEGMENTS) as cluster:
         keys = [str(number) for number in range(400)]
         with cluster.application.connect(cluster[0], "ballast") as client:
             for key in keys:
@@ -233,8 +233,8 @@ def test_a_full_disk_is_relieved_by_another_node_and_a_lower_weight(small_disk, 
         cluster.check()
 
 
-def test_a_node_whose_clock_was_ahead_needs_only_a_restart(tmp_path):
-    with deployed(tmp_path) as cluster:
+def test_a_node_whose_clock_was_ahead_needs_only_a_restart(setting):
+    with deployed(setting) as cluster:
         node = cluster[2]
         node.wrapper = ("env", f"PYTHONPATH={ROOT}")
         stepped_node.prepare(node)
@@ -257,8 +257,8 @@ def test_a_node_whose_clock_was_ahead_needs_only_a_restart(tmp_path):
                 assert client.get("key") == one.name
 
 
-def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(tmp_path):
-    with deployed(tmp_path) as cluster:
+def test_a_node_takes_writes_again_when_restarted_after_a_failed_fsync(setting, tmp_path):
+    with deployed(setting) as cluster:
         node, fault = cluster[2], tmp_path / "fault"
         node.wrapper = (*WITH_FAILING_FSYNC, str(fault))
         cluster.restart("n3")

@@ -32,8 +32,8 @@ QUOTAS = Section("security.md", "Quotas")
 NAMES = ("n1", "n2", "n3")
 
 
-def test_users_quotas_and_a_new_ca(tmp_path):
-    with deployed(tmp_path) as cluster:
+def test_users_quotas_and_a_new_ca(setting, tmp_path):
+    with deployed(setting) as cluster:
         # The block begins by starting a node, which this cluster has already.
         cluster.follow([step for step in USERS.blocks[0] if not step[0].startswith(("head", "sadik-node"))])
         cluster.run("unset REDISCLI_AUTH")
@@ -84,6 +84,7 @@ def test_users_quotas_and_a_new_ca(tmp_path):
                 (action,) = (action for words, action in actions.items() if step.startswith(words))
                 action()
                 wait_reloaded(done)
+                cluster.connect()
             assert (tmp_path / "ca.pem").read_bytes() == new_ca
             # The node finds the others again by the new certificates alone.
             cluster.restart("n3")
@@ -94,8 +95,8 @@ def test_users_quotas_and_a_new_ca(tmp_path):
 
 
 @pytest.mark.torture
-def test_an_open_cluster_gets_tls_and_a_secret_which_is_then_rotated(tmp_path):
-    with Deployment(tmp_path, ["0"], ["default"], ["--partitions", "64"]) as cluster:
+def test_an_open_cluster_gets_tls_and_a_secret_which_is_then_rotated(setting, tmp_path):
+    with Deployment(setting, ["0"], ["default"], ["--partitions", "64"]) as cluster:
         application, secured = cluster.application, cluster.application.login
         application.login = {}
         for node in cluster.nodes:

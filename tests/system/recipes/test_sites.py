@@ -17,8 +17,8 @@ RETIRE = Section("sites.md", "Retire a site")
 BUCKETS = ("0", "sessions", "carts", "jobs")
 
 
-def test_three_sites_survive_a_dead_node_and_retire_one_site(tmp_path):
-    with deployed(tmp_path, 7, buckets=BUCKETS, zones=("ams", "nyc", "fra")) as cluster:
+def test_three_sites_survive_a_dead_node_and_retire_one_site(setting):
+    with deployed(setting, 7, buckets=BUCKETS, zones=("ams", "nyc", "fra")) as cluster:
         for block in SETUP.blocks:
             cluster.follow(block)
             cluster.run("sadik moves --watch")
@@ -52,8 +52,8 @@ def test_three_sites_survive_a_dead_node_and_retire_one_site(tmp_path):
 
 
 @pytest.mark.torture
-def test_a_home_moves_fails_back_and_is_lost_with_half_of_the_nodes(tmp_path):
-    with deployed(tmp_path, 4, buckets=("0", "sessions", "jobs"), zones=("ams", "nyc")) as cluster:
+def test_a_home_moves_fails_back_and_is_lost_with_half_of_the_nodes(setting):
+    with deployed(setting, 4, buckets=("0", "sessions", "jobs"), zones=("ams", "nyc")) as cluster:
         for command in (SETUP["sadik bucket set sessions"], SETUP["sadik bucket set jobs"]):
             cluster.run(command)
             cluster.run("sadik moves --watch")
