@@ -30,6 +30,7 @@ from sadik.storage.engine import Engine
 from sadik.storage.log_engine import LogEngine
 
 _HINTED_SPACE: Final = 1
+_SORTED_BYTES_MAX: Final = 256 << 20
 
 
 class Element(NamedTuple):
@@ -70,13 +71,28 @@ class BackedUpKey(NamedTuple):
         return versions.siblings(stored, 0, now_ms)
 
     def elements(self, view: typed.View, now_ms: int) -> Iterator[Element]:
-        """The live elements of a collection, in the order of their digests. They are read page by page."""
+        """The live elements of a collection. Those of a list or stream are in their order."""
         prefix = self.item[1] + bytes((view.kind,))
-        for _, name, stored in self.read(*range_of(self.item[0]), ELEMENTS):
-            if name.startswith(prefix):
-                shown = typed.look(stored, view.bottom, now_ms, True)
-                if (value := amounts.shown(shown, view.kind)) is not None:
-                    yield Element(name[len(prefix) :], value, shown.expires_at_ms)
+        records = (
+            record for record in self.read(*range_of(self.item[0]), ELEMENTS) if record[1].startswith(prefix)
+        )
+        for _, name, stored in self._by_name(records) if view.kind >= typed.LIST else records:
+            shown = typed.look(stored, view.bottom, now_ms, True)
+            if (value := amounts.shown(shown, view.kind)) is not None:
+                yield Element(name[len(prefix) :], value, shown.expires_at_ms)
+
+    def _by_name(self, records: Iterable[Item]) -> Iterator[Item]:
+        """Sort records, which come in the order of their digests. Those beyond a limit are read twice."""
+        index, size = [], 0
+        for record_digest, name, stored in records:
+            size += len(stored)
+            index.append((name, record_digest, stored if size <= _SORTED_BYTES_MAX else None))
+        for name, record_digest, kept in sorted(index):
+            if kept is None:
+                before = (int.from_bytes(record_digest) - 1).to_bytes(len(record_digest))
+                yield from self.read(before, record_digest, ELEMENTS)
+            else:
+                yield record_digest, name, kept
 
 
 def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, None, None]:

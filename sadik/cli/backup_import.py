@@ -5,15 +5,14 @@ A restore merges, so later writes, deletes and flushes win. An import makes new 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from difflib import get_close_matches
 from functools import partial
 from itertools import chain
 from typing import Any, Final
 
 import click
-import msgspec
 
 from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
 from sadik.api.http.line_format import has_passed, score_of
@@ -22,10 +21,11 @@ from sadik.backup.bucket_keys import BackedUpKey, Element, keys_in
 from sadik.backup.contents import BackupContents
 from sadik.cli import tables
 from sadik.cli.backup import reading_backup, reporting_errors
-from sadik.cli.key_writer import Destination, EncodedKey, KeyWriter
+from sadik.cli.key_writer import Destination, KeyWriter
 from sadik.cli.progress import KeyProgress
-from sadik.cli.redis.conversion import line_groups, string_line
-from sadik.cli.remote import bucket_path
+from sadik.cli.redis.conversion import encode_line, line_groups, string_line
+from sadik.cli.redis.survey import KeySurvey, quota_shortages, shortages
+from sadik.cli.remote import RemoteError, bucket_path
 from sadik.cli.restore import half_converted, set_bucket
 from sadik.cli.session import CliSession
 from sadik.commands.datatypes.scores import unpack
@@ -42,8 +42,6 @@ from sadik.plurals import counted
 
 _PROGRESS_KEYS: Final = 1000
 _EXAMPLES: Final = 10
-_encode: Final = msgspec.json.Encoder().encode
-"""A JSON encoder that writes bytes in base64."""
 
 
 def import_backup(
@@ -51,18 +49,18 @@ def import_backup(
     directory: str,
     source: bytes | None,
     target: bytes | None,
-    pattern: bytes,
+    patterns: Sequence[bytes],
     *,
     dry_run: bool,
     force: bool,
 ) -> bool:
-    """Import the keys of one bucket that match a pattern. Returns whether nothing was left out or damaged.
+    """Import the keys of one bucket that match any pattern. Returns whether nothing was left out or damaged.
 
     Raises:
         click.UsageError, RemoteError: The import was refused, or has stopped.
     """
     try:
-        matches = matcher(pattern)
+        matchers = [*map(matcher, patterns)]
     except CommandError as error:
         raise click.UsageError(f"--match: {str(error).removeprefix('ERR ')}") from None
     # Reading a backup takes long, so a wrong address or password must fail first.
@@ -81,7 +79,7 @@ def import_backup(
             )
         if target == bucket.name and escape(target) not in known and not dry_run:
             set_bucket(session, bucket, creates=True)
-        run = _BackupImport(session, contents, bucket, target, matches)
+        run = _BackupImport(session, contents, bucket, target, matchers)
         if dry_run:
             run.preview()
         else:
@@ -110,48 +108,65 @@ class _BackupImport:
         contents: BackupContents,
         bucket: Bucket,
         target: bytes,
-        matches: Callable[[bytes], object],
+        matchers: Sequence[Callable[[bytes], object]],
     ) -> None:
         self._session, self._contents, self._bucket = session, contents, bucket
-        self._target, self._matches = target, matches
+        self._target, self._matchers = target, matchers
         properties = session.remote.get(bucket_path(target))
         self._is_exact, self._has_ttl = bool(properties.get("consistent")), bool(properties.get("ttl_ms"))
-        self._position, self._found = 0.0, 0
+        self._position = 0.0
         self.writer = KeyWriter(session, lambda: self._position)
 
     def write(self) -> None:
         with self.writer.running():
-            self.writer.write(Destination(self._target), self._keys(self.writer.show_progress))
+            keys = self._keys(self.writer.show_progress)
+            self.writer.write(Destination(self._target), ((found.key, lines) for found, lines in keys))
         self._report(self.writer.written, "written", {})
 
     def preview(self) -> None:
-        """Count the keys that ``write`` would replace, and name the first ones."""
+        """Count the keys that ``write`` would replace, name the first ones, and warn if they may not fit."""
         examples: list[str] = []
+        survey = KeySurvey()
         with KeyProgress(self._session, "checking") as progress:
-            for key, _ in self._keys(lambda: progress.show(self._found, self._position)):
+            for found, _ in self._keys(lambda: progress.show(survey.keys, self._position)):
+                survey.count(self._target, found.key, *_extent(found))
                 if len(examples) < _EXAMPLES:
-                    examples.append(tables.preview(key))
+                    examples.append(tables.preview(found.key))
+        remote = self._session.remote
+        lacking = [*quota_shortages(survey, remote)]
+        # A user with the permissions of one bucket cannot see the nodes.
+        with suppress(RemoteError):
+            lacking += shortages(survey, remote.get("/v1/overview"), remote.get("/v1/layout"))
         listed = f"would be written, such as {', '.join(examples)}" if examples else "would be written"
-        self._report(self._found, listed, {"examples": examples})
+        self._report(survey.keys, listed, {"examples": examples, "bytes": survey.size, "shortages": lacking})
+        for text in lacking:
+            self._session.note(f"the import may be refused: if all keys are new, {text}", "yellow")
 
     def _report(self, count: int, outcome: str, more: dict[str, Any]) -> None:
         self.writer.report({"keys": count, **more}, f"{counted(count, 'key')} {outcome}")
         if not (count or self.writer.expired or self.writer.left_out_count):
             self._session.note(f"bucket {escape(self._bucket.name)} of the backup has no such key", "yellow")
 
-    def _keys(self, show_progress: Callable[[], None]) -> Iterator[EncodedKey]:
+    def _keys(
+        self, show_progress: Callable[[], None]
+    ) -> Iterator[tuple[BackedUpKey, bytes | Iterable[bytes]]]:
         now_ms = 0
         with closing(keys_in(self._contents, self._bucket)) as keys:
             for number, found in enumerate(keys):
                 if not number % _PROGRESS_KEYS:
                     self._position, now_ms = found.position, SystemClock().wall_ms()
                     show_progress()
-                if self._matches(key := found.key):
+                if self._matches(found.key):
                     if (encoded := self._encoded(found, now_ms)) is not None:
-                        self._found += 1
-                        yield key, encoded
+                        yield found, encoded
                     elif _has_expired(found.item[2], now_ms):
                         self.writer.expired += 1
+
+    def _matches(self, key: bytes) -> bool:
+        for matches in self._matchers:  # noqa: SIM110  A generator would take longer than the match.
+            if matches(key):
+                return True
+        return False
 
     def _encoded(self, found: BackedUpKey, now_ms: int) -> bytes | Iterable[bytes] | None:
         """The lines of a key, or None if it has neither a value nor an element."""
@@ -164,15 +179,25 @@ class _BackupImport:
             return None if (first := next(lines, None)) is None else chain([first], lines)
         values = found.values(view, now_ms)
         if len(values) > 1 and self._is_exact:
+            self.writer.siblings_dropped += len(values) - 1
             resolve = partial(self._contents.merged.buckets.resolvers.resolve_or_none, self._bucket)
             values = versions.siblings(in_exact_form(found.item, 0, now_ms, resolve), 0, now_ms)
         if not values:
             return None
         if len(values) > 1 or values[0].metadata or not has_value(view):
-            return [_encode(head | {"siblings": [*map(_sibling, values)], "replace": True})]
+            return [encode_line(head | {"siblings": [*map(_sibling, values)], "replace": True})]
         if not expiry:
             return string_line(found.key, values[0].payload)
-        return [_encode(head | expiry | {"value": values[0].payload})]
+        return [encode_line(head | expiry | {"value": values[0].payload})]
+
+
+def _extent(found: BackedUpKey) -> tuple[int, int]:
+    """The number of a key's live elements, and the bytes of their names and of its values."""
+    view = typed.look(found.item[2], 0, now_ms := SystemClock().wall_ms())
+    if not view.kind:
+        return 0, sum([len(value.payload) for value in found.values(view, now_ms)])
+    sizes = [len(name) + len(value) for name, value, _ in found.elements(view, now_ms)]
+    return len(sizes), sum(sizes)
 
 
 def _has_expired(stored: bytes, now_ms: int) -> bool:
@@ -201,7 +226,7 @@ def _collection_lines(head: dict[str, Any], kind: int, elements: Iterable[Elemen
         line = head | _members(kind, group) | {"replace": not number}
         if times := {name: expiries.pop(name) for name in group if name in expiries}:
             line["fields_expire_at_ms"] = times
-        yield _encode(line)
+        yield encode_line(line)
 
 
 def _members(kind: int, elements: dict[bytes, bytes]) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Writes whole keys into the cluster as lines of JSON, for imports from Redis and from backups.
 
-The first line of a key replaces the key, and each line may come twice. So a request may be sent again, and so
-may a whole import. Some requests are in flight while the next one is made.
+All lines of a key travel in one body, and the first one has ``replace``. So the node replaces each key as a
+whole, and a request or a whole import may be repeated. Some requests are in flight while the next is built.
 """
 
 from __future__ import annotations
@@ -12,30 +12,25 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field, replace
-from http import HTTPStatus
 from itertools import chain
 from typing import Final, NamedTuple
 
+from sadik.api.http.line_format import LINE_BYTES_MAX
 from sadik.cli import tables
-from sadik.cli.line_requests import pause, post_lines
+from sadik.cli.line_requests import BODY_BYTES, post_lines, reworded, stopped
 from sadik.cli.progress import KeyProgress
-from sadik.cli.redis.conversion import removal_line
 from sadik.cli.remote import Document, Remote, RemoteError
 from sadik.cli.session import CliSession
 from sadik.errors import LimitReached, SadikError
 from sadik.plurals import counted
 
-_BODY_BYTES: Final = 512 << 10
-_LINE_BYTES_MAX: Final = 200 << 20
-"""The longest line that is sent. A node refuses requests that are much longer."""
 _REQUESTS_IN_FLIGHT: Final = 3
-_PAUSES_MS: Final = (100, 400, 1500, 3000, 5000)
-"""The pauses before retries, while nodes are busy or unreachable."""
+_NO_LINES: Final[Iterator[bytes]] = iter(())
 _NAMED_MAX: Final = 1000
 _SHOWN_MAX: Final = 20
 
 EncodedKey = tuple[bytes, bytes | Iterable[bytes]]
-"""A key with its ``string_line``, or with one or more other lines. These may be made while they are sent."""
+"""A key with its ``string_line``, or with other lines, which may be made while they are sent."""
 
 
 class Destination(NamedTuple):
@@ -63,26 +58,18 @@ class _ImportRequest:
 
     def send(self, remote: Remote) -> _ImportRequest:
         """Write all keys that are within the limits. Raises RemoteError."""
-        pauses_ms = iter(_PAUSES_MS)
         while self.lines:
             try:
-                post_lines(remote, self.place.bucket, b"\n".join(self.lines))
+                post_lines(remote, self.place.bucket, self.lines)
                 break
             except RemoteError as error:
-                code, detail = error.document["code"], error.document["detail"]
-                line = error.document.pop("line", 0)
-                is_passing = error.status == HTTPStatus.SERVICE_UNAVAILABLE or code == "LOST"
-                if line and code == LimitReached.code:
-                    self.refused[self.keys[line - 1]] = detail
-                    self.lines, self.keys = self.lines[line:], self.keys[line:]
-                elif is_passing and (pause_ms := next(pauses_ms, 0)):
-                    pause(pause_ms)
-                elif "unknown field" in detail:
-                    raise _reworded(error, f"{remote.address} has an older version: upgrade it") from None
-                elif line:
-                    raise _reworded(error, f"key {tables.preview(self.keys[line - 1])}: {detail}") from None
-                else:
+                if not (line := error.document.get("line")):
                     raise
+                key = self.keys[line - 1]
+                self.refused[key] = _refusal(remote, error, key)
+                while line < len(self.keys) and self.keys[line] == key:
+                    line += 1
+                self.lines, self.keys = self.lines[line:], self.keys[line:]
         return self
 
 
@@ -93,11 +80,12 @@ class KeyWriter:
         position: Gives the part of the source that is read, from 0 to 1.
     Attributes:
         expired: The keys that the source has skipped, because they have expired.
+        siblings_dropped: The siblings that the source has left out, because the target cannot keep them.
         left_out_count: The keys and other parts of the source that could not be written.
     """
 
     def __init__(self, session: CliSession, position: Callable[[], float]) -> None:
-        self.written = self.expired = self.left_out_count = 0
+        self.written = self.expired = self.siblings_dropped = self.left_out_count = 0
         self._session, self._position = session, position
         self._progress = KeyProgress(session, "importing")
         self._runner = asyncio.Runner()
@@ -112,18 +100,19 @@ class KeyWriter:
                 try:
                     yield
                     self._wait(0)
-                finally:
+                except BaseException:
+                    self._session.remote.stop_retrying()
                     for waiting in self._in_flight:
                         if not waiting.cancel():
                             waiting.exception()
+                    raise
         except SadikError as error:
             if not Remote.wrote:
                 raise
             self._note_left_out()
             if not isinstance(error, RemoteError):
                 error = RemoteError({"code": "ERR", "detail": str(error), "outcome": "refused"})
-            done = f"the import stopped after {counted(self.written, 'key')} or more"
-            raise _reworded(error, f"{error.document['detail']}; {done}, and may be run again") from None
+            raise stopped(error, counted(self.written, "key")) from None
 
     def write(self, place: Destination, keys: Iterable[EncodedKey]) -> None:
         """Replace keys of one bucket. Raises RemoteError."""
@@ -131,20 +120,17 @@ class KeyWriter:
         strings, others = _ImportRequest(place), _ImportRequest(place)
         for key, encoded in keys:
             if isinstance(encoded, bytes):
-                request, line = strings, encoded
+                request, lines, size, rest = strings, [encoded], len(encoded), _NO_LINES
             else:
-                lines = iter(encoded)
-                request, line = others, next(lines)
-                if (second := next(lines, None)) is not None:
-                    self._send_large(place, key, chain((line, second), lines))
-                    continue
-            if (size := len(line)) > _BODY_BYTES:
-                self._send_large(place, key, [line])
+                request, (lines, size) = others, _gather(rest := iter(encoded))
+            if size > BODY_BYTES:
+                self._send_large(place, key, chain(lines, rest))
                 continue
-            request.lines.append(line)
-            request.keys.append(key)
+            request.lines += lines
+            request.keys += [key] * len(lines)
+            request.key_count += 1
             request.size += size
-            if request.size >= _BODY_BYTES:
+            if request.size >= BODY_BYTES:
                 self._start(request)
         self._start(strings)
         self._start(others)
@@ -167,34 +153,37 @@ class KeyWriter:
     def report(self, figures: Document, *lines: str) -> None:
         """Print the result, with the keys that have expired or were left out."""
         counts = {"expired": self.expired, "left_out_count": self.left_out_count}
+        if self.siblings_dropped:
+            counts["siblings_dropped"] = self.siblings_dropped
         self._session.show({**figures, **counts, "left_out": self._left_out}, *lines)
         if self.expired:
             self._session.note(f"{counted(self.expired, 'key')} had expired", "yellow")
+        note_dropped_siblings(self._session, self.siblings_dropped)
         self._note_left_out()
 
     def _send_large(self, place: Destination, key: bytes, lines: Iterable[bytes]) -> None:
-        """Send the lines of one key in their order. A key that is refused halfway is removed."""
+        """Send one key by itself. Its lines are made while they are sent."""
         self._wait(0)
-        remote = self._session.remote
-        for number, line in enumerate(lines):
-            if len(line) > _LINE_BYTES_MAX:
-                refusal = "a value is too long for one request"
-            else:
-                refusal = _ImportRequest(place, [line], [key]).send(remote).refused.get(key, "")
-            if refusal:
-                if number:
-                    _ImportRequest(place, [removal_line(key)], [key]).send(remote)
-                self.leave_out(refusal, place.database, key)
-                return
-            self.show_progress()
-        self.written += 1
+        try:
+            post_lines(self._session.remote, place.bucket, map(self._checked, lines))
+            self.written += 1
+        except LimitReached as error:
+            self.leave_out(str(error), place.database, key)
+        except RemoteError as error:
+            self.leave_out(_refusal(self._session.remote, error, key), place.database, key)
+
+    def _checked(self, line: bytes) -> bytes:
+        if len(line) > LINE_BYTES_MAX:
+            raise LimitReached("a value is too long for one request")
+        self.show_progress()
+        return line
 
     def _start(self, request: _ImportRequest) -> None:
         """Send the lines of a request in another thread, and empty the request."""
         if request.lines:
             self._wait(_REQUESTS_IN_FLIGHT - 1)
-            sent = replace(request, key_count=len(request.keys), refused={})
-            request.lines, request.keys, request.size = [], [], 0
+            sent = replace(request, refused={})
+            request.lines, request.keys, request.size, request.key_count = [], [], 0, 0
             # A remote changes its address when a node is down, so each thread has its own.
             remote = copy(self._session.remote)
             self._in_flight.append(self._runner.get_loop().run_in_executor(None, sent.send, remote))
@@ -217,5 +206,27 @@ class KeyWriter:
             self._session.note(f"left out: {more:,} more; --json names up to {_NAMED_MAX:,}", "red")
 
 
-def _reworded(error: RemoteError, detail: str) -> RemoteError:
-    return RemoteError({**error.document, "detail": detail}, error.status)
+def _gather(lines: Iterator[bytes]) -> tuple[list[bytes], int]:
+    """Take the lines of one key until they exceed ``BODY_BYTES``. Returns them, and their size."""
+    taken, size = [], 0
+    for line in lines:
+        taken.append(line)
+        if (size := size + len(line)) > BODY_BYTES:
+            break
+    return taken, size
+
+
+def note_dropped_siblings(session: CliSession, count: int) -> None:
+    if count:
+        reason = "a strongly consistent bucket keeps one value per key"
+        session.note(f"{counted(count, 'sibling')} left out, because {reason}", "yellow")
+
+
+def _refusal(remote: Remote, error: RemoteError, key: bytes) -> str:
+    """The reason why a key exceeds a limit. Any other error is raised, because it stops the import."""
+    line, detail = error.document.pop("line", 0), error.document["detail"]
+    if line and error.document["code"] == LimitReached.code and not error.maybe_applied:
+        return str(detail)
+    if "unknown field" in detail:
+        raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
+    raise reworded(error, f"key {tables.preview(key)}: {detail}") from None

@@ -1,11 +1,13 @@
-"""The requests for lines of JSON. They wait as long as the limits of the user and the bucket demand."""
+"""The requests of exports and imports. They are idempotent, so ``Remote`` retries them."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from http import HTTPStatus
+from itertools import chain
 from queue import SimpleQueue
+from secrets import token_hex
 from typing import Any, Final
 
 from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
@@ -13,6 +15,11 @@ from sadik.api.http.paths import escape
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
 from sadik.env.worker import run_aside
 
+BODY_BYTES: Final = 512 << 10
+"""The usual size of an import request. Proxies such as nginx accept 1 MiB by default."""
+_REQUEST_BYTES: Final = 16 << 20
+"""A larger collection is sent as an upload, so that the node need not hold it in memory."""
+_SLOWEST_BYTES_PER_S: Final = 100_000
 _HEADERS: Final = {"Content-Type": "application/x-ndjson"}
 _START: Final = "0:"
 _TIMEOUT_S: Final = 120
@@ -61,20 +68,78 @@ def _requested_pages(remote: Remote, bucket: bytes) -> Iterator[bytes]:
         cursor = answer.headers.get(CURSOR_HEADER.lower(), "")
 
 
-def post_lines(remote: Remote, bucket: bytes, body: bytes) -> Document:
-    """Write some lines into a bucket. Raises RemoteError."""
-    return remote.parsed(_ask(remote, "POST", bucket, headers=_HEADERS, body=body))
+def post_lines(remote: Remote, bucket: bytes, lines: Iterable[bytes]) -> Document:
+    """Import lines that end with a newline as one body, so that no collection among them is cut in two.
+
+    A body that is too large for one request, or for a proxy, is sent as an upload. Raises RemoteError.
+    """
+    rest, body = iter(lines), bytearray()
+    for line in rest:
+        if len(body) > _REQUEST_BYTES:
+            return _upload(remote, bucket, chain([body, line], rest))
+        body += line
+    try:
+        return _post(remote, bucket, body)
+    except RemoteError as error:
+        is_too_large = error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and "line" not in error.document
+        if not is_too_large or len(body) <= BODY_BYTES:
+            raise
+    return _upload(remote, bucket, [body])
 
 
-def pause(milliseconds: int) -> None:
-    asyncio.run(asyncio.sleep(milliseconds / 1000))
+def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) -> Document:
+    """Send a body in parts (``api/http/uploads.py``). The node imports it once it has the last one."""
+    upload, offset, rest = {"upload": token_hex(16)}, 0, bytearray()
+    is_importing = False
+    try:
+        for piece in pieces:
+            rest += piece
+            while len(rest) > BODY_BYTES:
+                _post(remote, bucket, rest[:BODY_BYTES], upload | {"offset": offset})
+                del rest[:BODY_BYTES]
+                offset += BODY_BYTES
+        is_importing = True
+        timeout_s = _TIMEOUT_S + offset // _SLOWEST_BYTES_PER_S
+        document = _post(remote, bucket, rest, upload | {"offset": offset, "last": 1}, timeout_s)
+        is_importing = False
+    except RemoteError as error:
+        is_importing &= error.maybe_applied
+        if "takes no parameters" in str(error):
+            raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
+        raise
+    finally:
+        # Without an answer the node may still be reading the parts. They expire afterwards.
+        if not is_importing:
+            with suppress(RemoteError):
+                remote.ask("DELETE", _path(bucket), query=upload)
+    return document
 
 
-def _ask(remote: Remote, method: str, bucket: bytes, **sent: Any) -> HttpReply:
-    while True:
-        try:
-            return remote.ask(method, f"/v1/lines/{escape(bucket)}", timeout_s=_TIMEOUT_S, **sent)
-        except RemoteError as error:
-            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
-                raise
-            pause(error.document["retry_after_ms"])
+def _post(
+    remote: Remote,
+    bucket: bytes,
+    body: bytearray,
+    query: Mapping[str, object] | None = None,
+    timeout_s: float = _TIMEOUT_S,
+) -> Document:
+    return remote.parsed(
+        _ask(remote, "POST", bucket, timeout_s, headers=_HEADERS, body=bytes(body), query=query)
+    )
+
+
+def stopped(error: RemoteError, written: str) -> RemoteError:
+    """The error that ends an import after some keys have been written."""
+    cause = error.document["detail"].replace("; nothing was done", "")
+    return reworded(error, f"{cause}; the import stopped after {written} or more, and may be run again")
+
+
+def reworded(error: RemoteError, detail: str) -> RemoteError:
+    return RemoteError({**error.document, "detail": detail}, error.status)
+
+
+def _ask(remote: Remote, method: str, bucket: bytes, timeout_s: float = _TIMEOUT_S, **sent: Any) -> HttpReply:
+    return remote.ask(method, _path(bucket), timeout_s=timeout_s, idempotent=True, **sent)
+
+
+def _path(bucket: bytes) -> str:
+    return f"/v1/lines/{escape(bucket)}"

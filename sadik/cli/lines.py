@@ -2,57 +2,38 @@
 
 from __future__ import annotations
 
-import base64
-import codecs
-import io
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Callable, Iterable
 from difflib import get_close_matches
 from functools import partial
 from typing import IO, Final
 
 import click
-import msgspec
 
 from sadik.api.http.paths import escape
 from sadik.cli.backup import reporting_errors
 from sadik.cli.backup_import import import_backup
 from sadik.cli.files import opened_input, opened_output
-from sadik.cli.line_requests import pages_of, post_lines
+from sadik.cli.json_lines import bodies_of, line_error, lines_of
+from sadik.cli.key_writer import note_dropped_siblings
+from sadik.cli.line_requests import pages_of, post_lines, stopped
 from sadik.cli.redis.exporting import RedisExport
 from sadik.cli.redis.importing import RedisImport
 from sadik.cli.redis.scan import RedisScan
 from sadik.cli.redis.server import RedisUrl
 from sadik.cli.redis.snapshot import RdbSnapshot
-from sadik.cli.remote import RemoteError
+from sadik.cli.remote import Remote, RemoteError
 from sadik.cli.session import CliSession, RemoteCommand
-from sadik.decoding import UTF16_MARKS, from_json
 from sadik.errors import InvalidRequest, ProtocolError
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
 from sadik.rdb import RdbError, ServerVersion
 
-_BODY_BYTES: Final = 1 << 20
-"""The most bytes of lines in one request. A longer line is sent alone."""
 _ADDRESS: Final = re.compile(r"://|:.*@|:[0-9]+(/[0-9]*)?$")
 """Matches a source that is the address of a Redis, and no file name."""
-_HINTS: Final = {
-    rb"^\[|^\{$": "each key needs a line of its own, as `jq -c` writes them",
-    rb"^[^{]": "an import takes an RDB file, or one JSON object in each line and no other text",
-    rb"\}\r\{": "a line must end with a line feed, not with a carriage return alone",
-    rb": ?(NaN|-?Infinity)\b": 'JSON has no NaN or Infinity, and infinite scores are "inf" and "-inf"',
-}
-"""Frequent faults of lines, with their remedies."""
-
-
-class _LineBucket(msgspec.Struct):
-    """The fields of an exported line that name its bucket."""
-
-    bucket: str = ""
-    encoding: str = "text"
 
 
 def _server_version(
@@ -164,7 +145,10 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
 )
 @click.option("--from-bucket", metavar="BUCKET", help="The bucket of a backup to import.")
 @click.option(
-    "--match", metavar="PATTERN", help="Import only the keys of a backup that match this glob, as in KEYS."
+    "--match",
+    metavar="PATTERN",
+    multiple=True,
+    help="Import only the keys of a backup that match this glob, as in KEYS. May be repeated.",
 )
 @click.option(
     "--database",
@@ -175,8 +159,8 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Check a Redis server or RDB file without importing it. Lists keys that would be skipped, nodes "
-    "without enough space, and buckets that need together=true. For a backup, counts the matching keys.",
+    help="Check a Redis server, RDB file or backup without importing it. Counts the keys, and lists those "
+    "that would be skipped, nodes and quotas without enough space, and buckets that need together=true.",
 )
 @click.option(
     "--force",
@@ -193,7 +177,7 @@ def import_(
     dry_run: bool,
     force: bool = False,
     from_bucket: str | None = None,
-    match: str | None = None,
+    match: tuple[str, ...] = (),
 ) -> None:
     """Import keys from SOURCE or standard input. An import is safe to repeat.
 
@@ -209,16 +193,16 @@ def import_(
 
     Any other file must contain JSON Lines from `sadik export`. Each line replaces a key's values or adds
     elements to a collection. The import stops at the first invalid or rejected line, after writing all
-    earlier lines.
+    earlier keys.
     """
     session, name = context.obj, os.fsencode(bucket) if bucket else None
     if os.path.isdir(source):
         if database is not None:
             raise click.UsageError("--database is for a Redis or an RDB file; a backup takes --from-bucket")
-        origin, pattern = os.fsencode(from_bucket or "") or None, os.fsencode("*" if match is None else match)
-        is_whole = import_backup(session, source, origin, name, pattern, dry_run=dry_run, force=force)
+        origin, patterns = os.fsencode(from_bucket or "") or None, [*map(os.fsencode, match or ["*"])]
+        is_whole = import_backup(session, source, origin, name, patterns, dry_run=dry_run, force=force)
         context.exit(0 if is_whole else 1)
-    if from_bucket is not None or match is not None:
+    if from_bucket is not None or match:
         raise click.UsageError("--from-bucket and --match are for a backup, and SOURCE is no directory")
     run: Callable[[RedisImport], bool] = (
         RedisImport.dry_run if dry_run else partial(RedisImport.run, checks_room=not force)
@@ -239,73 +223,22 @@ def import_(
         if dry_run or database is not None:
             option = "--dry-run" if dry_run else "--database"
             raise click.UsageError(f"{option} is for a Redis or an RDB file, and this is neither")
-        _import_lines(session, _lines_of(start, file), name)
+        _import_lines(session, lines_of(start, file), name)
 
 
 def _import_lines(session: CliSession, lines: Iterable[bytes], bucket: bytes | None) -> None:
-    count = expired = 0
-    for name, first, body in _bodies(lines, bucket):
+    totals = Counter({"lines": 0, "expired": 0})
+    for name, numbers, body in bodies_of(lines, bucket):
         try:
-            document = post_lines(session.remote, name, body)
+            totals.update(post_lines(session.remote, name, body))
         except RemoteError as error:
-            if line := error.document.get("line"):
-                raise _line_error(first + line - 1, error.document["detail"], error) from None
-            raise
-        count += document["lines"]
-        expired += document["expired"]
-    session.show({"lines": count, "expired": expired}, f"{counted(count - expired, 'line')} written")
-    if expired:
+            if error.status and (line := error.document.get("line")):
+                raise line_error(numbers[line - 1], error.document["detail"], error) from None
+            raise stopped(error, counted(totals["lines"], "line")) if Remote.wrote else error from None
+    session.show(dict(totals), f"{counted(totals['lines'] - totals['expired'], 'line')} written")
+    if expired := totals["expired"]:
         session.note(f"{counted(expired, 'line')} left out, because the values have expired", "yellow")
-
-
-def _lines_of(start: bytes, file: IO[bytes]) -> Iterator[bytes]:
-    """Lines in UTF-8, also of a file that PowerShell has written in UTF-16."""
-    if start.startswith(UTF16_MARKS):
-        with io.TextIOWrapper(file, "utf-16", errors="replace") as text:
-            yield from (line.encode() for line in text)
-    else:
-        yield file.readline().removeprefix(codecs.BOM_UTF8)
-        yield from file
-
-
-def _bodies(lines: Iterable[bytes], bucket: bytes | None) -> Iterator[tuple[bytes, int, bytes]]:
-    """Group consecutive lines by bucket. Yields the bucket, the number of the first line, and the body."""
-    name, first, size = b"", 0, 0
-    parts: list[bytes] = []
-    for number, line in enumerate(lines, 1):
-        if not line.strip():
-            # An empty line is kept, so the numbers of later lines stay right.
-            parts += [line] if parts else []
-            continue
-        place = bucket or _bucket_of(number, line)
-        if parts and (place != name or size + len(line) > _BODY_BYTES):
-            yield name, first, b"".join(parts)
-            parts, size = [], 0
-        if not parts:
-            name, first = place, number
-        parts.append(line)
-        size += len(line)
-    if parts:
-        yield name, first, b"".join(parts)
-
-
-def _bucket_of(number: int, line: bytes) -> bytes:
-    try:
-        place = from_json(line, _LineBucket)
-        name = base64.b64decode(place.bucket) if place.encoding == "base64" else place.bucket.encode()
-    except (InvalidRequest, ValueError) as error:
-        hint = next((f"; {text}" for mark, text in _HINTS.items() if re.search(mark, line.strip())), "")
-        raise _line_error(number, f"this is no line of an export: {error}{hint}") from None
-    if not name:
-        raise _line_error(number, "it names no bucket, and --bucket is not given")
-    return name
-
-
-def _line_error(number: int, detail: str, error: RemoteError | None = None) -> RemoteError:
-    document = {"code": "ERR", "outcome": "refused"} | (error.document if error is not None else {})
-    with suppress(KeyError):
-        del document["line"]
-    return RemoteError({**document, "detail": f"line {number}: {detail}", "line": number})
+    note_dropped_siblings(session, totals["siblings_dropped"])
 
 
 COMMANDS: Final[tuple[click.Command, ...]] = (export, import_)

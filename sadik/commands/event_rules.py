@@ -10,6 +10,7 @@ from sadik.commands.arguments import option_word
 from sadik.commands.command import Partial
 from sadik.commands.datatypes.scores import score_of
 from sadik.commands.datatypes.strings import parse_set_options
+from sadik.commands.keyspace.dumps import Dump
 from sadik.commands.keyspace.keys import selected_bucket
 from sadik.commands.values import Reply
 from sadik.comms.messages import decoded
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 KeyEvent = tuple[bytes, str]
 """A key, and the name of its event."""
 _EXPIRIES: Final = frozenset({b"EX", b"PX", b"EXAT", b"PXAT"})
+_WRITE_EVENTS: Final = ("set", "sadd", "hset", "zadd", "rpush", "xadd")
+"""The event of a write to a key, by the key's kind."""
 
 
 class CommandEffect:
@@ -121,6 +124,18 @@ def _storing(event: str) -> EventRule:
 
 def _deleted(effect: CommandEffect) -> list[KeyEvent]:
     return [(key, "del") for key in effect.changed if key not in effect.absent and not effect.exists(key)]
+
+
+def _imported(effect: CommandEffect) -> Iterator[KeyEvent]:
+    """An import has the events of the commands that write its type. MOVE and RENAME announce their own."""
+    page = decoded(effect.words[2], Dump)
+    for key in effect.changed if page.step is not None else ():
+        if not effect.exists(key):
+            yield key, "del"
+        elif page.items or page.values:
+            yield key, _WRITE_EVENTS[page.kind]
+            if effect.record().expires_at_ms != -1:
+                yield key, "expire"
 
 
 def _set(effect: CommandEffect) -> Iterator[KeyEvent]:
@@ -265,7 +280,7 @@ _BY_NAMES: Final = {
     "rename renamenx": EventRule(_renamed),
     "copy sadik.copy": _for_written_keys("copy_to"),
     "restore restore-asking": _storing("restore"),
-    "sadik.add sadik.fill": EventRule(lambda effect: ()),
+    "sadik.add sadik.fill": EventRule(_imported),
     "sort": _storing("sortstore"),
     # Strings.
     "set": EventRule(_set),

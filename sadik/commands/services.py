@@ -31,6 +31,7 @@ from sadik.node.data.store import Store
 from sadik.node.health import NodeHealth
 from sadik.node.keyspace.pauses import WritePauses
 from sadik.node.load import LoadMonitor
+from sadik.node.room import UsageMeter
 from sadik.node.takeover.service import Takeover
 
 if TYPE_CHECKING:
@@ -127,6 +128,7 @@ class NodeServices(Protocol):
     routing: Routing
     contexts: Contexts
     health: NodeHealth
+    meter: UsageMeter
     load: LoadMonitor
     waking: Waking
     prefetcher: Prefetcher

@@ -7,18 +7,21 @@ SADIK.WRITE, and a read is a function that stays on this node, so it can return 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, cast
 
+from sadik.client.answers import failure_of
+from sadik.client.replies import ErrorReply
 from sadik.commands import native
 from sadik.commands.admission import job_of
 from sadik.commands.call import Call
 from sadik.commands.command import Command
 from sadik.commands.job import Job, Operation
-from sadik.commands.keyspace.dumps import ADD, ENTRIES, Dump, Sibling
+from sadik.commands.keyspace.dumps import ADD, ENTRIES, FILL, Dump
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import NOT_RUN, Failure, Reply, Special
 from sadik.comms.messages import decoded, encode
+from sadik.errors import SadikError
 from sadik.features.transactions.calls import WriteReply, WriteRequest
 from sadik.features.transactions.conditions import Condition, version_of
 from sadik.features.transactions.interface import THIS_NODE
@@ -171,11 +174,28 @@ class SiblingValues:
             job.operation = columns.CONTEXT_PUT, encode_put(context or b"", payload, metadata), _write_reply
         return decoded(native.write_reply_or_raise(await self._run(bucket, job)), WriteReply)
 
-    async def replace(self, bucket: bytes, key: bytes, siblings: Sequence[Sibling]) -> None:
-        """Replace a key of any type by some siblings, newest first, in one write. Raises as ``write``."""
-        job = job_of(Session.of_http(bucket), ADD, [b"SADIK.ADD", key, encode(Dump(siblings[::-1]))])
-        if isinstance(reply := await self._run(bucket, job), Failure):
-            native.write_reply_or_raise(reply)
+    async def import_pages(
+        self, bucket: bytes, pages: Sequence[tuple[bytes, Dump]]
+    ) -> list[int | SadikError]:
+        """Write one page of each of some keys. Returns each reply (``imports.store_page``) or error."""
+        session, jobs = Session.of_http(bucket), []
+        for key, page in pages:
+            # The memory limit admits or refuses a key with its first page.
+            command = ADD if page.step is None or page.step.is_first else FILL
+            jobs.append(job_of(session, command, [command.word.upper(), key, encode(page)]))
+        return [
+            reply.cause or failure_of(ErrorReply(reply.value))
+            if isinstance(reply, Failure)
+            else cast("int", reply)
+            for reply in await self._run_all(bucket, jobs)
+        ]
+
+    async def import_page(self, bucket: bytes, key: bytes, page: Dump) -> int:
+        """Write one page, like ``import_pages``. Raises its error."""
+        results = await self.import_pages(bucket, [(key, page)])
+        if isinstance(results[0], SadikError):
+            raise cast("SadikError", results.pop())
+        return results[0]
 
     async def delete(
         self,

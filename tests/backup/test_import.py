@@ -8,7 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from sadik.cli import progress
+from sadik.backup import bucket_keys
+from sadik.cli import key_writer, progress
 from sadik.env.clock import SystemClock
 from sadik.sim.runtime.loop import in_steps
 from tests.api.http.exact_nodes import ask, send
@@ -149,3 +150,48 @@ def test_a_removed_bucket_gets_its_properties_and_a_damaged_backup_needs_force(s
         assert imported(step, nodes, tmp_path, "locks", "--force")[:2] == (1, "1 key written\n")
         assert step(client("GET", "lock")) == "held"
         assert step(ask(nodes, "n1", "GET", "/v1/buckets/locks")).json()["consistent"]
+
+
+def test_patterns_add_up_and_dropped_siblings_are_reported(step, tmp_path):
+    with cluster(step, 3, 1) as nodes:
+        step(fill(nodes, random.Random(1), "plain", has_large=False))
+        assert step(send(nodes, "n1", "PATCH", "/v1/buckets/strong", {"consistent": True})).status == 200
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        options = ("plain", "--bucket", "strong", "--match", "page", "--match", "*stream")
+        for more in (["--dry-run"], []):
+            ran = imported(step, nodes, tmp_path, *options, *more)
+            assert (ran.code, ran.out.split()[:2]) == (0, ["2", "keys"])
+            assert "1 sibling left out, because a strongly consistent bucket" in ran.err
+
+
+def test_a_dry_run_warns_of_memory_and_quotas(step, tmp_path):
+    with cluster(step, 1, 1) as nodes:
+        client = step(client_of(nodes, "n1", "b"))
+        step(done(client, [["HSET", "h", number, "x" * 1000] for number in range(100)]))
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        assert imported(step, nodes, tmp_path, "b", "--dry-run").err == ""
+        assert step(send(nodes, "n1", "PATCH", "/v1/buckets/c", {"bytes_max": 50_000})).status == 200
+        ran = imported(step, nodes, tmp_path, "b", "--dry-run", "--bucket", "c")
+        assert "if all keys are new, bucket c would hold about 1" in ran.err
+
+
+@pytest.mark.parametrize("kept_bytes", [1 << 20, 500])
+def test_lists_and_streams_are_sent_in_their_order(step, tmp_path, kept_bytes):
+    sent = []
+
+    def record(remote, bucket, lines):
+        sent.extend(map(json.loads, lines))
+
+    with cluster(step, 1, 1) as nodes:
+        client = step(client_of(nodes, "n1", "b"))
+        step(done(client, [["RPUSH", "l", *range(1500)], *(["XADD", "s", "*", "n", n] for n in range(1500))]))
+        assert sadik(step, nodes, "backup", str(tmp_path)).code == 0
+        with (
+            patch.object(key_writer, "post_lines", record),
+            patch.object(bucket_keys, "_SORTED_BYTES_MAX", kept_bytes),
+        ):
+            assert imported(step, nodes, tmp_path, "b").code == 0
+    for kind in ("list", "stream"):
+        positions = [position for line in sent for position in line.get(kind, ())]
+        assert len(positions) >= 1500
+        assert positions == sorted(set(positions))

@@ -11,6 +11,7 @@ from queue import SimpleQueue
 
 import pytest
 
+from sadik.cli import json_lines
 from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply
 from tests.cli.conftest import Ran
@@ -163,3 +164,59 @@ def test_what_is_no_export_is_refused(
     ran = piped(data, "import")
     assert ran.code == 1
     assert (reason or "line 2: it names no bucket") in ran.err
+
+
+def collection(count):
+    """The lines of one set, of 100 kB each."""
+    return b'{"bucket":"a","key":"k","set":["%b"]}\n' % (b"x" * 100_000) * count
+
+
+def test_the_lines_of_a_key_stay_in_one_request(scripted, piped):
+    scripted.answers["POST", "/v1/lines/a"] = written
+    other = b'{"bucket":"a","key":"other","value":"%b"}\n' % (b"x" * 900_000)
+    binary = b'{"encoding":"base64","bucket":"YQ==","key":"aw==","set":["/w=="]}\n'
+    assert piped(other + collection(30) + binary + other, "import").out == "33 lines written\n"
+    assert [asked.body for asked in scripted.asked] == [other, collection(30) + binary, other]
+
+
+@pytest.mark.parametrize(("count", "proxy"), [(200, []), (30, [Answer(413, body=b"<html>")])])
+def test_a_key_that_is_too_large_for_one_request_is_uploaded_in_parts(scripted, piped, count, proxy):
+    scripted.answers["POST", "/v1/lines/a"] = [
+        *proxy,
+        *[Answer(document={"lines": count, "expired": 0})] * 99,
+    ]
+    scripted.answers["DELETE", "/v1/lines/a"] = [Answer(204)]
+    assert piped(collection(count), "import").out == f"{count} lines written\n"
+    *parts, removal = scripted.asked[len(proxy) :]
+    upload, offset = removal.path.partition("?")[2], 0
+    for part in parts:
+        assert part.path == f"/v1/lines/a?{upload}&offset={offset}" + "&last=1" * (part is parts[-1])
+        assert len(part.body) <= 1 << 20
+        offset += len(part.body)
+    assert (b"".join(part.body for part in parts), removal.method) == (collection(count), "DELETE")
+
+
+@pytest.mark.parametrize("count", [3, 200])
+@pytest.mark.parametrize("damage", [lambda data: data[:-50_000], lambda data: gzip.compress(data)[:-20]])
+def test_a_truncated_file_does_not_import_a_part_of_its_last_key(scripted, piped, count, damage):
+    scripted.answers["POST", "/v1/lines/a"] = written
+    scripted.answers["DELETE", "/v1/lines/a"] = [Answer(204)]
+    assert piped(damage(collection(count)), "import").code == 1
+    assert all("upload=" in asked.path and "last" not in asked.path for asked in scripted.asked)
+    assert [asked.method for asked in scripted.asked[-1:]] in ([], ["DELETE"])
+
+
+def test_keys_before_an_invalid_or_overlong_line_are_written(scripted, piped, monkeypatch):
+    scripted.answers["POST", "/v1/lines/a"] = written
+    monkeypatch.setattr(json_lines, "LINE_BYTES_MAX", 200_000)
+    for bad, reason in ((b"hello", "no line of an export"), (b"x" * 300_000, "the line is longer than")):
+        ran = piped(collection(2) + b"\n" * 5 + bad, "import")
+        assert (ran.code, "line 8: " in ran.err, reason in ran.err) == (1, True, True)
+        assert scripted.asked.pop().body == collection(2)
+
+
+def test_dropped_siblings_are_reported(scripted, piped):
+    scripted.answers["POST", "/v1/lines/a"] = [
+        Answer(document={"lines": 1, "expired": 0, "siblings_dropped": 2})
+    ]
+    assert "2 siblings left out" in piped(b'{"bucket":"a"}', "import").err

@@ -1,11 +1,15 @@
-"""Bugs of ``sadik restore`` that only some kinds of buckets or records show."""
+"""Bugs of restores and imports that only some kinds of buckets or records show."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
+from sadik.api.http import line_import
 from sadik.backup import exact_copies
+from sadik.commands.keyspace import imports
 from sadik.features.backups import restoring
 from sadik.kernels import typed
 from tests.mutants.mutant import Shim, mutant, replaced
@@ -33,4 +37,24 @@ def a_restore_stores_flushed_records() -> Iterator[None]:
         yield
 
 
-MUTANTS = (a_restore_takes_a_counted_element_for_a_removed_one, a_restore_stores_flushed_records)
+@mutant("E1", claims=("test_an_interrupted_replacement_keeps_the_old_elements_and_can_be_repeated",))
+def an_import_deletes_a_large_collection_first() -> Iterator[None]:
+    """The first page deletes the key, so an import that stops leaves only a part of the new elements."""
+    begin = imports._begin
+    with replaced(imports, "_begin", lambda call, page, step: begin(call, page, replace(step, is_last=True))):
+        yield
+
+
+@mutant("E1", claims=("test_consumer_groups_arrive_after_all_entries",))
+def an_import_writes_consumer_groups_before_their_entries() -> Iterator[None]:
+    """Workers that poll during an import read a part of the stream."""
+    with replaced(line_import, "GROUPS", b"no record has this prefix"):
+        yield
+
+
+MUTANTS = (
+    a_restore_takes_a_counted_element_for_a_removed_one,
+    a_restore_stores_flushed_records,
+    an_import_deletes_a_large_collection_first,
+    an_import_writes_consumer_groups_before_their_entries,
+)

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.api import test_accounts_as_a_model
+from tests.api.http import test_line_import
 from tests.api.resp import test_following_moved
 from tests.backup import test_counts, test_every_kind, test_round_trips
 from tests.features.caches import test_exclusion
@@ -78,6 +79,7 @@ _CLAIMS = _STORIES | {
         test_counts,
         test_every_kind,
         test_levels,
+        test_line_import,
         test_one_cluster,
         test_one_cluster_moves,
         test_doctor,

@@ -138,8 +138,12 @@ async def _restore(backups: Backups, target: Target, body: bytes) -> web.Respons
 
 async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.Response:
     if method == "POST":
-        _query(target)
-        return _document(await lines.write(target.bucket, body))
+        return _document(
+            await (_upload(lines, target, body) if target.query else lines.write(target.bucket, body))
+        )
+    if method == "DELETE":
+        await lines.importer.upload(target.bucket, _query(target, "upload")["upload"]).delete()
+        return web.Response(status=204)
     cursor = _query(target, "cursor")["cursor"] if target.query else "0"
     number, takes_parts, within = cursor.partition(":")
     if not takes_parts:
@@ -155,6 +159,16 @@ async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.
     if following or within:
         headers[CURSOR_HEADER] = f"{following}{takes_parts}{within}"
     return web.Response(body=found, headers=headers)
+
+
+async def _upload(lines: Lines, target: Target, body: bytes) -> dict[str, int]:
+    """Store a part of an upload, or import the whole upload if this part is its last."""
+    given, importer = _query(target, "upload", "offset", optional="last"), lines.importer
+    upload, offset = importer.upload(target.bucket, given["upload"]), _number(given["offset"], "offset")
+    if _number(given["last"] or "0", "last"):
+        return await importer.write(target.bucket, body, upload, offset)
+    await upload.store(offset, body, importer.clock.wall_ms())
+    return {"lines": 0, "expired": 0}
 
 
 def check_type(request: web.BaseRequest, route: Route) -> None:

@@ -381,10 +381,12 @@ class Imported(TypedDict):
 
     Attributes:
         expired: Lines whose time to live had passed.
+        siblings_dropped: Older siblings that a strongly consistent bucket cannot keep.
     """
 
     lines: int
     expired: int
+    siblings_dropped: NotRequired[int]
 
 
 # The node.

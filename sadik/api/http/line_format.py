@@ -1,4 +1,4 @@
-"""The lines of JSON of an export, and the commands that write a collection's line.
+"""The JSON Lines of exports and imports, and their validation.
 
 A line is one key, or a part of a collection::
 
@@ -27,7 +27,7 @@ from __future__ import annotations
 import binascii
 import math
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import chain
 from typing import Final, Literal
 
@@ -36,17 +36,28 @@ import msgspec
 from sadik.api.http.limits import KEY_BYTES_MAX
 from sadik.api.http.typed_routes import Score
 from sadik.commands.call import ELEMENT_BYTES_MAX
-from sadik.commands.datatypes.list_positions import is_position, pushed
+from sadik.commands.datatypes.list_positions import pushed
+from sadik.commands.datatypes.list_writes import is_element
+from sadik.commands.datatypes.scores import pack, parse_score
 from sadik.commands.streams.entries import is_record
 from sadik.decoding import DECODE_ERRORS
 from sadik.errors import InvalidRequest, LimitReached
-from sadik.kernels import resp
+from sadik.kernels import resp, typed
 from sadik.storage.engine import NAME_BYTES_MAX
 
 ELEMENTS: Final = 1000
 """The most elements of a collection in one line."""
 NO_EXPIRY: Final = (None, -1)
 """The expiries of a key that does not expire. PEXPIRETIME answers -1."""
+RECORD_BYTES: Final = 100
+"""The stored bytes of a key or element, apart from its name and value."""
+LINE_BYTES_MAX: Final = 256 << 20
+LONG_LINE: Final = (
+    f"the line is longer than {LINE_BYTES_MAX >> 20} MiB; split a collection into several lines"
+)
+_EXPIRY_MAX_MS: Final = (1 << 63) - 1
+_FIELD_EXPIRY_MAX_MS: Final = (1 << 48) - 1
+_UP_TO_KEY: Final = re.compile(rb'.{0,1000}?"key"\s*:\s*(?:"(?:[^"\\]|\\.)*+"|[^,}]*.)')
 _ENTRY_ID: Final = re.compile(r"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 EntryFields = list[str] | dict[str, str]
@@ -68,7 +79,7 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     Attributes:
         bucket: The bucket that was exported. It does not choose the bucket of an import.
         value, siblings, set, hash, sorted_set, elements, stream: A line has exactly one of these.
-        replace: The key is deleted before it gets the elements or siblings, whatever its type.
+        replace: The elements of this line and the following ones replace the key, whatever its type.
     """
 
     encoding: Literal["text", "base64"] = "text"
@@ -114,7 +125,27 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
         for name in self.fields_expire_at_ms:
             if name not in (self.hash or ()):
                 raise InvalidRequest("fields_expire_at_ms names only fields of the hash in its line")
-            _check_expiry(self.fields_expire_at_ms[name], now_ms)
+            _check_expiry(self.fields_expire_at_ms[name], now_ms, _FIELD_EXPIRY_MAX_MS)
+
+    def kind(self) -> int:
+        """The kind of the line's collection (``kernels.typed``), or 0 for values."""
+        if self.value is not None or self.siblings is not None:
+            return 0
+        if self.hash is not None or self.set is not None:
+            return typed.SET if self.hash is None else typed.HASH
+        if self.sorted_set is not None:
+            return typed.SORTED
+        return typed.LIST if self.stream is None else typed.STREAM
+
+    def replaces(self) -> bool:
+        """Whether the line's elements replace the key, instead of being added to it."""
+        return self.replace or isinstance(self.elements, list)
+
+    def field_expiries(self) -> dict[bytes, int]:
+        expiries = self.fields_expire_at_ms.items()
+        return {
+            self.raw(name): max(at_ms, 0) for name, at_ms in expiries if at_ms is not None and at_ms != -1
+        }
 
     def pairs(self) -> Elements:
         """The names and values of a collection's elements. Raises InvalidRequest."""
@@ -161,44 +192,30 @@ def strings_in(body: bytes) -> list[StringLine]:
         return []
 
 
-def element_commands(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max: int) -> list[list[bytes]]:
-    """The commands that write the elements of a line.
-
-    Raises:
-        InvalidRequest: An element is wrong, or past a limit. So no key is deleted for such a line.
-    """
+def stored_elements(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max: int) -> Elements:
+    """The names and payloads of a line's elements. Raises InvalidRequest if one is wrong, or too long."""
     pairs = line.pairs()
-    if not (pairs or line.replace):
-        raise InvalidRequest("a collection has an element at least")
-    commands = [[b"DEL", key]] if line.replace or isinstance(line.elements, list) else []
     if not pairs:
-        return commands
+        if not line.replace:
+            raise InvalidRequest("a collection has an element at least")
+        return pairs
     names, values = zip(*pairs, strict=True)
     check_elements(bucket, key, names, values, value_bytes_max)
-    if line.set is not None:
-        return [*commands, [b"SADD", key, *names]]
     if line.sorted_set is not None:
         if b"nan" in values:
             raise InvalidRequest("a score cannot be nan")
-        return [*commands, [b"ZADD", key, *chain(*zip(values, names, strict=True))]]
-    if line.replace and not line.hash:
-        is_sound = all(map(is_position, names)) if line.elements else all(map(is_record, names, values))
-        if not is_sound:
-            raise InvalidRequest("a position or a value is none that an export has")
-    verb = b"HSET" if line.hash else b"SADIK.PLACE" if line.elements else b"SADIK.XPLACE"
-    return [*commands, [verb, key, *chain(*pairs)]]
+        return [(name, pack(parse_score(score))) for name, score in pairs]
+    if (line.elements or line.stream) and not all(
+        map(is_record if line.stream else is_element, names, values)
+    ):
+        raise InvalidRequest("a position or a value is none that an export has")
+    return pairs
 
 
-def expiry_commands(line: ExportLine, key: bytes) -> Iterator[list[bytes]]:
-    """The commands that set the expiries of a collection and of its fields."""
-    if line.expires_at_ms is not None and line.expires_at_ms not in NO_EXPIRY:
-        yield [b"PEXPIREAT", key, b"%d" % line.expires_at_ms]
-    by_time: dict[int, list[bytes]] = {}
-    for name, at_ms in line.fields_expire_at_ms.items():
-        if at_ms is not None and at_ms not in NO_EXPIRY:
-            by_time.setdefault(max(at_ms, 0), []).append(line.raw(name))
-    for at_ms, names in by_time.items():
-        yield [b"HPEXPIREAT", key, b"%d" % at_ms, b"FIELDS", b"%d" % len(names), *names]
+def may_continue(previous: bytes, damaged: bytes) -> bool:
+    """Whether an invalid line may have the key of the previous line, as in a truncated file."""
+    head = _UP_TO_KEY.match(previous)
+    return head is not None and head[0].startswith(damaged[: head.end()])
 
 
 def positions_of(count: int) -> list[bytes]:
@@ -230,7 +247,9 @@ def check_elements(
     check_length("a value", max(values, key=len, default=b""), value_bytes_max)
 
 
-def _check_expiry(at_ms: int | None, now_ms: int) -> None:
+def _check_expiry(at_ms: int | None, now_ms: int, limit_ms: int = _EXPIRY_MAX_MS) -> None:
+    if at_ms is not None and at_ms > limit_ms:
+        raise InvalidRequest(f"invalid expire time {at_ms}: the limit is {limit_ms}")
     # A time in seconds would be read as a time in 1970, and the value would be skipped as expired.
     if at_ms is not None and now_ms < 4 * 1000 * at_ms < 16 * now_ms:
         raise InvalidRequest(f"expires_at_ms is in milliseconds, and {at_ms} is in seconds")

@@ -1,37 +1,27 @@
-"""Reads a bucket as lines of JSON (``line_format.py``), and writes such lines into a bucket."""
+"""Exports a bucket as JSON Lines (``line_format.py``)."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata, encode_metadata
+from sadik.api.http.bodies import CONTENT_TYPE_DEFAULT, decode_metadata
 from sadik.api.http.line_format import (
     ELEMENTS,
-    NO_EXPIRY,
     ExportedValue,
     ExportLine,
-    check_length,
-    element_commands,
-    expiry_commands,
-    has_passed,
     score_of,
-    strings_in,
 )
+from sadik.api.http.line_import import FindRefused, LineImporter
 from sadik.api.http.paths import escape
-from sadik.api.http.problems import ProblemError, from_error
 from sadik.api.http.typed_routes import CommandRunner, run_or_raise
-from sadik.client.answers import failure_of
-from sadik.client.replies import ErrorReply
 from sadik.commands.replies import texts_of
 from sadik.commands.sibling_values import Entries, SiblingValues
-from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
-from sadik.errors import InvalidRequest, LimitReached, SadikError
+from sadik.errors import LimitReached, SadikError
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketRegistry
 from sadik.node.keyspace.listing import BucketLister, cursor_at, position_of
@@ -44,8 +34,6 @@ if TYPE_CHECKING:
     from sadik.kernels import versions
     from sadik.node.data.records import Record
 
-FindRefused = Callable[[bytes, Sequence[list[bytes]]], Awaitable[tuple[int, ErrorReply] | None]]
-"""Runs commands on a bucket in order, and returns the index and the reply of the first failure."""
 _Text = Callable[[bytes], Any]
 """Prepares a name or a value for the JSON encoder."""
 
@@ -55,18 +43,12 @@ PAGE_BYTES: Final = 4 << 20
 _WHOLE_BYTES_MAX: Final = 1 << 30
 PART_KEYS: Final = 100
 """Keys that are read at once, in about 3 ms."""
-_PART_COMMANDS: Final = 500
-_PART_BYTES: Final = 64 << 10
-"""Bytes of lines that are written at once."""
-_STRINGS_BYTES: Final = 1 << 20
-"""The largest body that is decoded in one step."""
 _FIRST_ELEMENTS: Final = 100
 _ENTRIES_KEYS: Final = 16
 """The most lists and streams that are read at once."""
 _ENTRIES_BYTES: Final = 1 << 20
 _MISSING_FIELD: Final = -2
 """The reply of HPEXPIRETIME for a field that was deleted after its scan."""
-_DECODER: Final = msgspec.json.Decoder(ExportLine)
 _encode: Final = msgspec.json.Encoder().encode
 _SCANS: Final = {typed.SET: b"SSCAN", typed.HASH: b"HSCAN", typed.SORTED: b"ZSCAN"}
 
@@ -79,24 +61,8 @@ class _ScannedPage(NamedTuple):
     expiries: list[int]
 
 
-@dataclass(slots=True)
-class _LineCommands:
-    """The commands of some lines with different keys, each with the number of its line."""
-
-    keys: set[bytes] = field(default_factory=set)
-    writes: list[tuple[int, list[bytes]]] = field(default_factory=list)
-    expiries: list[tuple[int, list[bytes]]] = field(default_factory=list)
-    size: int = 0
-
-
 class Lines:
-    """Writes the lines of an export, and runs those of an import.
-
-    Args:
-        run: Runs commands of the Redis protocol.
-        find_refused: Runs commands, and returns the first one that fails.
-        value_bytes_max: The longest value that is accepted.
-    """
+    """Reads the lines of an export, and holds the ``importer``, whose class describes the arguments."""
 
     def __init__(
         self,
@@ -112,11 +78,11 @@ class Lines:
         self._listing = listing
         self._values = values
         self._run = run
-        self._find_refused = find_refused
-        self._clock = clock
-        self._value_bytes_max = value_bytes_max
+        self.importer = LineImporter(buckets, values, run, find_refused, clock, value_bytes_max)
 
-    # Export.
+    async def write(self, bucket: bytes, body: bytes) -> dict[str, int]:
+        """Import a body (``LineImporter.write``)."""
+        return await self.importer.write(bucket, body)
 
     async def page(self, bucket: bytes, cursor: int) -> tuple[bytes, int]:
         """``part`` for a client that needs all lines of a key in one page."""
@@ -270,161 +236,6 @@ class Lines:
             if is_last:
                 return
             entries, after = None, words[-2]
-
-    # Import.
-
-    async def write(self, bucket: bytes, body: bytes) -> dict[str, int]:
-        """Write the keys of some lines into a bucket.
-
-        Returns:
-            The number of ``lines``, and the number of those that had ``expired`` and were skipped.
-        Raises:
-            ProblemError: A line has failed; ``line`` is its number, from 1. Earlier lines are written, and
-                later lines may be.
-        """
-        if count := await self._write_strings(bucket, body):
-            return {"lines": count, "expired": 0}
-        expired = 0
-        part, now_ms = _LineCommands(), self._clock.wall_ms()
-        for number, text in _numbered_lines(body):
-            try:
-                line = _decoded(text)
-                line.check(now_ms)
-                check_length("a key", key := line.raw(line.key))
-                if key in part.keys or part.size >= _PART_BYTES or len(part.writes) >= _PART_COMMANDS:
-                    await self._run_all(bucket, part)
-                    part, now_ms = _LineCommands(), self._clock.wall_ms()
-                count += 1
-                if has_passed(line.expires_at_ms, now_ms):
-                    expired += 1
-                elif line.siblings is None and not (line.metadata or line.content_type):
-                    self._add(part, number, line, bucket, key)
-                    part.size += len(text)
-                else:
-                    await self._run_all(bucket, part)
-                    part, now_ms = _LineCommands(), self._clock.wall_ms()
-                    expired += not await self._write_values(bucket, key, line, now_ms)
-            except SadikError as error:
-                if isinstance(error, ProblemError) and "line" in error.members:
-                    raise
-                await self._run_all(bucket, part)
-                raise _line_error(number, error) from error
-        await self._run_all(bucket, part)
-        return {"lines": count, "expired": expired}
-
-    async def _write_strings(self, bucket: bytes, body: bytes) -> int:
-        """The fast path for a body that has only strings. Returns their number.
-
-        The result is 0 for another body, and after a failure. The general way then finds the failing line.
-        """
-        lines = strings_in(body) if len(body) <= min(_STRINGS_BYTES, self._value_bytes_max) else []
-        for first in range(0, len(lines), _PART_COMMANDS):
-            part = lines[first : first + _PART_COMMANDS]
-            if await self._find_refused(bucket, [[b"SET", one.key, one.value] for one in part]):
-                return 0
-            await asyncio.sleep(0)
-        return len(lines)
-
-    def _add(self, part: _LineCommands, number: int, line: ExportLine, bucket: bytes, key: bytes) -> None:
-        part.keys.add(key)
-        if line.value is None:
-            part.writes += [
-                (number, one) for one in element_commands(line, bucket, key, self._value_bytes_max)
-            ]
-            part.expiries += [(number, one) for one in expiry_commands(line, key)]
-        else:
-            check_length("a value", value := line.raw(line.value), self._value_bytes_max)
-            expiry = [] if line.expires_at_ms in NO_EXPIRY else [b"PXAT", str(line.expires_at_ms).encode()]
-            part.writes.append((number, [b"SET", key, value, *expiry]))
-        if line.expires_at_ms == -1 and self._buckets.properties(bucket).ttl_ms:
-            part.expiries.append((number, [b"PERSIST", key]))
-
-    async def _run_all(self, bucket: bytes, part: _LineCommands) -> None:
-        """Expiries come second, because a refused line must not make a key of another type expire."""
-        failed = await self._first_refused(bucket, part.writes)
-        expiries = [one for one in part.expiries if failed is None or one[0] < failed[0]]
-        if failed := await self._first_refused(bucket, expiries) or failed:
-            raise _line_error(failed[0], failure_of(failed[1]))
-        # Let other requests run.
-        await asyncio.sleep(0)
-
-    async def _first_refused(
-        self, bucket: bytes, commands: Sequence[tuple[int, list[bytes]]]
-    ) -> tuple[int, ErrorReply] | None:
-        failed = await self._find_refused(bucket, [words for _, words in commands]) if commands else None
-        return failed and (commands[failed[0]][0], failed[1])
-
-    async def _write_values(self, bucket: bytes, key: bytes, line: ExportLine, now_ms: int) -> bool:
-        """Replace a key's values by siblings or by a value with metadata. False if all have expired."""
-        siblings = line.siblings or []
-        if line.value is not None:
-            siblings = [ExportedValue(line.value, line.expires_at_ms, line.content_type, line.metadata)]
-        values = [(line.raw(one.value), one) for one in siblings if not has_passed(one.expires_at_ms, now_ms)]
-        if not values:
-            return False
-        for payload, _ in values:
-            check_length("a value", payload, self._value_bytes_max)
-        if line.replace:
-            ttl_ms = self._buckets.properties(bucket).ttl_ms
-            default_ms = now_ms + ttl_ms if ttl_ms else -1
-            stored = [
-                (
-                    payload,
-                    one.expires_at_ms or default_ms,
-                    encode_metadata(one.content_type, one.metadata.items()),
-                )
-                for payload, one in values
-            ]
-            await self._values.replace(bucket, key, stored)
-            return True
-        context: bytes | None = None
-        if self._buckets.is_exact(bucket):
-            # There are no siblings, and no reader must see an older value in between.
-            values = values[:1]
-        else:
-            context = (await self._values.read(bucket, key, RequestOptions())).context or None
-        for payload, value in reversed(values):
-            at_ms = value.expires_at_ms
-            ttl_ms = None if at_ms is None or at_ms in NO_EXPIRY else at_ms - now_ms
-            await self._values.write(
-                bucket,
-                key,
-                payload,
-                context=context,
-                metadata=encode_metadata(value.content_type, value.metadata.items()),
-                options=RequestOptions(ttl_ms=ttl_ms),
-            )
-            context = None
-        return True
-
-
-def _numbered_lines(body: bytes) -> Iterator[tuple[int, bytes]]:
-    """Lines with their numbers, without empty ones."""
-    for number, text in enumerate(utf8_of(body).split(b"\n"), 1):
-        if text := text.strip():
-            yield number, text
-
-
-def _decoded(text: bytes) -> ExportLine:
-    """Decode one line. Raises InvalidRequest."""
-    try:
-        return _DECODER.decode(text)
-    except DECODE_ERRORS:
-        return _decoded_leniently(text)
-
-
-def _decoded_leniently(text: bytes) -> ExportLine:
-    try:
-        return from_json(text, ExportLine)
-    except InvalidRequest as error:
-        raise InvalidRequest(f"this is no line of an export: {error}") from None
-
-
-def _line_error(number: int, error: SadikError) -> ProblemError:
-    """The HTTP error for a failed line, with the line's number."""
-    problem = from_error(error, writing=True)
-    problem.members["line"] = number
-    return problem
 
 
 def _existing_records(call: Call) -> list[Record]:

@@ -116,6 +116,9 @@ def _lines() -> Json:
             **problems(*_ERRORS),
         },
     }
+    upload = _query("upload", "A random id that all parts of one body share.", _TEXT)
+    offset = _query("offset", "The number of bytes in the earlier parts.", {"type": "integer"})
+    last = _query("last", "1 for the last part, which starts the import.", {"type": "integer"})
     return {
         "parameters": [{"$ref": "#/components/parameters/bucket"}],
         **get_and_head("exportKeys", read),
@@ -123,11 +126,19 @@ def _lines() -> Json:
             "operationId": "importKeys",
             "summary": "Write such lines",
             "description": "A line replaces the values of its key, or adds elements to a collection. A "
-            "problem names its `line`, from 1: those before it are written, and those behind it may be.",
+            "problem names its `line`, from 1: earlier keys are written, and later keys may be. Consecutive "
+            "lines of a collection are written together. A body may be sent in parts, as an upload.",
+            "parameters": [{**parameter, "required": False} for parameter in (upload, offset, last)],
             "requestBody": {"content": {_LINES: {"schema": {}}}},
             "responses": responses(
                 "What was written.", "Imported", *_ERRORS, "409", "422", "507", *BODY_ERRORS
             ),
+        },
+        "delete": {
+            "operationId": "deleteUpload",
+            "summary": "Delete the stored parts of an upload, which otherwise expire after five minutes",
+            "parameters": [upload],
+            "responses": {"204": {"description": "Deleted."}, **problems(*_ERRORS)},
         },
     }
 

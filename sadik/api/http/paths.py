@@ -64,7 +64,7 @@ class Route(Enum):
     RESTORE = ("/v1/restore", _OPERATE)
     RESTORE_CONFIG = ("/v1/restore/config", _OPERATE)
     TRACE = ("/v1/trace", _read(Right.OPERATE) | _OPERATE | {"DELETE": Right.OPERATE})
-    LINES = ("/v1/lines/{bucket}", _read(Right.READ) | {"POST": Right.WRITE})
+    LINES = ("/v1/lines/{bucket}", _read(Right.READ) | {"POST": Right.WRITE, "DELETE": Right.WRITE})
     USERS = ("/v1/users", _read(Right.OPERATE) | _OPERATE)
     BUCKETS = ("/v1/buckets", _ANY_USER_READS)
     BUCKET = (

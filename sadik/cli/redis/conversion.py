@@ -27,7 +27,11 @@ from sadik.rdb.source import finished
 
 _LINE_BYTES: Final = 256 << 10
 _encode: Final = msgspec.json.Encoder().encode
-"""A JSON encoder that writes bytes in base64."""
+
+
+def encode_line(line: object) -> bytes:
+    """A line of JSON with its newline. Bytes are written in base64."""
+    return _encode(line) + b"\n"
 
 
 def encode_lines(found: RdbKey, now_ms: int) -> list[bytes]:
@@ -37,17 +41,13 @@ def encode_lines(found: RdbKey, now_ms: int) -> list[bytes]:
         head["expires_at_ms"] = found.expires_at_ms
     if isinstance(found.value, bytes):
         head["value"] = found.value
-        return [_encode(head)]
+        return [encode_line(head)]
     parts = _parts_of(found.value, now_ms)
-    return [_encode(head | part | {"replace": not number}) for number, part in enumerate(parts)]
+    return [encode_line(head | part | {"replace": not number}) for number, part in enumerate(parts)]
 
 
 def string_line(key: bytes, value: bytes) -> bytes:
-    return _encode(StringLine("base64", key, value))
-
-
-def removal_line(key: bytes) -> bytes:
-    return _encode({"encoding": "base64", "key": key, "set": [], "replace": True})
+    return encode_line(StringLine("base64", key, value))
 
 
 def _parts_of(value: RdbValue, now_ms: int) -> Iterator[dict[str, Any]]:

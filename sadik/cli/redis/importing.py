@@ -14,7 +14,7 @@ from sadik.cli import tables
 from sadik.cli.key_writer import Destination, EncodedKey, KeyWriter
 from sadik.cli.progress import KeyProgress
 from sadik.cli.redis.conversion import encode_lines, string_line
-from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey, shortages, value_limit_in
+from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey, quota_shortages, shortages, value_limit_in
 from sadik.cli.remote import RemoteError
 from sadik.cli.session import CliSession
 from sadik.env.clock import SystemClock
@@ -81,7 +81,7 @@ class RedisImport:
                         self._writer.leave_out(reason, found.db, found.key)
                     elif not survey.keys % _PROGRESS_KEYS:
                         progress.show(survey.keys, self._source.progress())
-        lacking = [*shortages(survey, overview, layout)]
+        lacking = [*shortages(survey, overview, layout), *quota_shortages(survey, remote)]
         advice = [
             f"bucket {escape(bucket)} gets keys of {queue}: {TOGETHER_ADVICE}"
             for bucket, queue in survey.queues.items()

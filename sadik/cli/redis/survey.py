@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from sadik.api.http.line_format import check_elements, check_length
+from sadik.api.http.line_format import RECORD_BYTES, check_elements, check_length
+from sadik.api.http.paths import escape
+from sadik.cli import tables
+from sadik.cli.remote import Remote, bucket_path
 from sadik.commands.streams.stream_state import stream_items
 from sadik.config import SETTINGS
 from sadik.errors import LimitReached
@@ -15,8 +19,6 @@ from sadik.node.room import Room
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
 
 _VALUE_BYTES_MAX: Final[int] = SETTINGS["value_bytes_max"].default
-_RECORD_BYTES: Final = 100
-"""The stored bytes of a record, beside its name and value."""
 _QUEUES: Final = re.compile(
     rb"(?P<BullMQ>bull:)|(?P<RQ>rq:)|(?P<Dramatiq>dramatiq:)|(?P<Celery>_kombu\.binding\.|unacked(_index)?$)"
     rb"|(?P<Sidekiq>stat:processed$)|(?P<Laravel>[\w-]*queues:[^:]+:(notify|delayed|reserved)$)"
@@ -38,6 +40,7 @@ class KeySurvey:
 
     def __init__(self, value_bytes_max: int = _VALUE_BYTES_MAX) -> None:
         self.keys = self.records = self.size = 0
+        self.bucket_sizes = Counter[bytes]()
         self.queues: dict[bytes, str] = {}
         self._value_bytes_max = value_bytes_max
 
@@ -48,18 +51,25 @@ class KeySurvey:
             check_length("a key", found.key)
             if isinstance(found.value, bytes):
                 check_length("a value", found.value, self._value_bytes_max)
-                self.size += len(found.value)
             else:
                 check_elements(bucket, found.key, names, values, self._value_bytes_max)
         except LimitReached as error:
             return str(error)
-        self.keys += 1
-        records = 1 + max(len(names), len(values))
-        self.records += records
-        self.size += records * (_RECORD_BYTES + len(found.key)) + sum(map(len, names)) + sum(map(len, values))
+        size = (
+            len(found.value)
+            if isinstance(found.value, bytes)
+            else sum(map(len, names)) + sum(map(len, values))
+        )
+        self.count(bucket, found.key, max(len(names), len(values)), size)
         if b"{" not in found.key and (queue := _QUEUES.match(found.key)):
             self.queues.setdefault(bucket, str(queue.lastgroup))
         return ""
+
+    def count(self, bucket: bytes, key: bytes, elements: int, size: int) -> None:
+        """Count a key with the number of its elements, and the bytes of their names and of its values."""
+        stored = size + (1 + elements) * (RECORD_BYTES + len(key))
+        self.keys, self.records, self.size = self.keys + 1, self.records + 1 + elements, self.size + stored
+        self.bucket_sizes[bucket] += stored
 
 
 def _elements_of(found: RdbKey) -> tuple[list[bytes], list[bytes]]:
@@ -104,3 +114,16 @@ def shortages(
                 share = max(0.0, share / part - status["live_bytes"] / max(1, survey.size))
             if shortage := shortage_of(room, share * survey.records, share * survey.size):
                 yield f"node {node['node']} {shortage}"
+
+
+def quota_shortages(survey: KeySurvey, remote: Remote) -> Iterator[str]:
+    """A sentence for each quota that the keys would exceed, if all of them are new. Raises RemoteError."""
+    for bucket, size in survey.bucket_sizes.items():
+        properties = remote.get(bucket_path(bucket))
+        limit, held = properties.get("bytes_max"), properties.get("use", {}).get("bytes", 0)
+        if limit and held + size > limit:
+            effect = ", so it would evict keys" if properties.get("evict") else ""
+            yield (
+                f"bucket {escape(bucket)} would hold about {tables.size(held + size)}, and its quota "
+                f"(bytes_max) is {tables.size(limit)}{effect}"
+            )

@@ -163,13 +163,11 @@ def replace(call: Call) -> Reply:
     return OK
 
 
-def _is_element(position: bytes, value: bytes) -> bool:
+def is_element(position: bytes, value: bytes) -> bool:
     return len(position) <= POSITION_BYTES_MAX and is_position(position)
 
 
-def place(
-    call: Call, kind: int = typed.LIST, is_element: Callable[[bytes, bytes], bool] = _is_element
-) -> Reply:
+def place(call: Call, kind: int = typed.LIST, is_valid: Callable[[bytes, bytes], bool] = is_element) -> Reply:
     """SADIK.PLACE key position element [position element ...]: writes the elements of an export.
 
     They keep their positions, so a second import adds nothing.
@@ -178,7 +176,7 @@ def place(
     positions, values = pairs[::2], pairs[1::2]
     if len(positions) != len(values):
         raise wrong_arity_error(name.decode().lower())
-    if not all(map(is_element, positions, values)):
+    if not all(map(is_valid, positions, values)):
         raise CommandError("ERR a position or a value is none that an export has")
     check_value_bytes(call.server, max(map(len, values)))
     found, count = OrderedCollection(call, call.record, kind), part_of(values)

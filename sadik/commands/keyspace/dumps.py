@@ -28,6 +28,7 @@ from sadik.commands.datatypes.whole_collections import (
     take,
 )
 from sadik.commands.error_replies import raise_if_error
+from sadik.commands.keyspace.imports import ImportStep, store_page
 from sadik.commands.services import Services
 from sadik.commands.session import Session
 from sadik.commands.values import Reply
@@ -58,6 +59,7 @@ class Dump(Packed, array_like=True, frozen=True):
         is_hidden: A concurrent write is newer than the values, and is a delete or has expired. So only
             readers of siblings see the values.
         single: The value for a bucket without siblings, or no value. None stands for the newest sibling.
+        step: The page belongs to an import.
     """
 
     values: Sequence[Sibling] = ()
@@ -71,6 +73,7 @@ class Dump(Packed, array_like=True, frozen=True):
     expiries: dict[bytes, int] = field(default_factory=dict)
     is_hidden: bool = False
     single: Sequence[Sibling] | None = None
+    step: ImportStep | None = None
 
     def without_siblings(self) -> Dump:
         """The key as an exact bucket stores it."""
@@ -140,6 +143,8 @@ def fill(call: Call) -> Reply:
         return None
     if len(call.arguments) == 3:
         call.transaction.overwrite()
+    if found.kind and found.step is not None:
+        return store_page(call, found, found.step)
     if found.kind and 0 <= found.expires_at_ms <= call.now_ms:
         # The key has expired on its way. Its earlier pages have the same expiry.
         if not found.cursor and record.exists:
