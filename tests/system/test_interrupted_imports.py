@@ -214,7 +214,7 @@ def check(scene, old, new, fault, status):
         wrong = [key for key in new if found[key] not in (old[key], new[key])]
         return wrong == [] or (wrong == [LARGE] and fault == "crash")
 
-    wait_until(is_old_or_new, f"each key is old or new after {fault}")
+    wait_until(is_old_or_new, 30, f"each key is old or new after {fault}")
     assert {*old[LARGE][1]} <= {*found[LARGE][1]} or found[LARGE] == new[LARGE]
     assert status or found == new
     return sum(found[key] == new[key] for key in new)
