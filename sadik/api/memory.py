@@ -207,7 +207,7 @@ class MemoryWatch:
         if ages := began_ns >= self._ageing_ns:
             self._ageing_ns = began_ns + _COLD_NS
         self._node.collections.cache.shed(wanted_bytes, ages=ages)
-        # A refused request stays in a cycle with its error, however large its values are.
+        # The collector counts objects, so a few cycles with large values would not start it.
         gc.collect(2 if ages and self._node.store.memory.is_full else 1)
         platforms.release_free_memory()
         self._freeing_ns = began_ns + max(_FREEING_NS, _FREEING_REST * (now_ns() - began_ns))

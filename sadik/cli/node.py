@@ -263,7 +263,8 @@ def _serve(config: NodeConfig) -> int:
 def _fail(text: str, code: int) -> int:
     # The exit code must be returned even if standard error is closed.
     with contextlib.suppress(OSError):
-        print(f"{PROGRAM}: {' '.join(text.split())}", file=sys.stderr)
+        line = "".join(c if c.isprintable() else "?" for c in " ".join(text.split()))
+        print(f"{PROGRAM}: {line}", file=sys.stderr)
     return code
 
 

@@ -230,6 +230,8 @@ class Peers:
             return await ended
         finally:
             self._waiting.pop(request, None)
+            # A failed future would form a cycle with its error's traceback, which holds the payload.
+            del ended
 
     def ask(
         self,

@@ -30,7 +30,11 @@ async def result_of(start: Callable[[Callable[[_Result | Exception], None]], obj
     """
     result: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
     start(partial(settle, result))
-    return await result
+    try:
+        return await result
+    finally:
+        # A failed future would form a cycle with its error's traceback, which holds the caller's data.
+        del result
 
 
 async def end(task: asyncio.Task[None] | None) -> None:

@@ -222,7 +222,11 @@ class Appender:
             refused = writer.roll_back(error)
             if isinstance(refused, StorageFailed):
                 self.fail(str(refused))
-            raise refused from error
+            try:
+                raise refused from error
+            finally:
+                # The variable would form a cycle with the traceback, which holds the records.
+                del refused
 
     # Room.
 

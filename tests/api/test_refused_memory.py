@@ -240,6 +240,26 @@ async def test_full_memory(bucket):
 
 
 @in_virtual_time
+async def test_full_disks():
+    async with four_nodes("plain") as nodes:
+        await prepare(nodes)
+        for disk in nodes.disks.values():
+            disk.capacity_bytes = 0
+        await check(nodes, {"OOM": WRITES})
+
+
+@in_virtual_time
+async def test_replica_with_a_full_disk(caplog):
+    """The writes succeed, and one replica refuses its copies."""
+    # Captured log records would keep their errors.
+    caplog.set_level("ERROR")
+    async with four_nodes("plain") as nodes:
+        await prepare(nodes)
+        nodes.disks[nodes.preference(b"{k}")[1]].capacity_bytes = 0
+        await check(nodes, {"OK": {"SET": WRITES["SET in pipeline"]}}, may_store=True)
+
+
+@in_virtual_time
 async def test_quota():
     async with four_nodes("plain") as nodes:
         await prepare(nodes)
