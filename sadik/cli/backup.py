@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shlex
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -38,6 +37,7 @@ from sadik.features.backups.checkpoints import DISK_IS_FULL
 from sadik.features.processes import whole_nodes
 from sadik.ids import node_of
 from sadik.plurals import counted
+from sadik.shell import quoted_path
 from sadik.storage.manifest import MANIFEST_FILE
 
 _RESTARTS_MAX: Final = 2
@@ -241,7 +241,7 @@ def _finish(copier: BackupCopier, record: BackupRecord) -> VerificationReport:
     except RemoteError as error:
         detail = (
             f"the backup is complete and kept, but could not be verified: {error.document['detail']}. Run "
-            f"`sadik verify {shlex.quote(os.path.abspath(copier.directory))}`"
+            f"`sadik verify {quoted_path(os.path.abspath(copier.directory))}`"
         )
         raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"}) from error
     finally:

@@ -39,6 +39,7 @@ from sadik.kernels import typed, versions
 from sadik.node.buckets.facts import Bucket
 from sadik.node.data.items import has_value
 from sadik.plurals import counted
+from sadik.shell import quoted
 
 _PROGRESS_KEYS: Final = 1000
 _EXAMPLES: Final = 10
@@ -92,9 +93,9 @@ def _bucket_in(contents: BackupContents, name: bytes | None) -> Bucket:
     buckets = contents.merged.buckets
     if name is not None and name in buckets.by_name:
         return buckets.by_name[name]
-    names = [*map(escape, buckets.listed())]
-    fault = "a backup needs --from-bucket" if name is None else f"the backup has no bucket {escape(name)}"
-    shown = (name and get_close_matches(escape(name), names, _EXAMPLES)) or names[:_EXAMPLES]
+    names = [*map(quoted, buckets.listed())]
+    fault = "a backup needs --from-bucket" if name is None else f"the backup has no bucket {quoted(name)}"
+    shown = (name and get_close_matches(quoted(name), names, _EXAMPLES)) or names[:_EXAMPLES]
     more = f" and {len(names) - len(shown):,} more" if len(names) > len(shown) else ""
     raise click.UsageError(f"{fault}; it has {', '.join(shown) or 'no buckets'}{more}")
 
@@ -145,7 +146,7 @@ class _BackupImport:
     def _report(self, count: int, outcome: str, more: dict[str, Any]) -> None:
         self.writer.report({"keys": count, **more}, f"{counted(count, 'key')} {outcome}")
         if not (count or self.writer.expired or self.writer.left_out_count):
-            self._session.note(f"bucket {escape(self._bucket.name)} of the backup has no such key", "yellow")
+            self._session.note(f"bucket {quoted(self._bucket.name)} of the backup has no such key", "yellow")
 
     def _keys(
         self, show_progress: Callable[[], None]

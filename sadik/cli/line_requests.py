@@ -7,13 +7,14 @@ from contextlib import suppress
 from http import HTTPStatus
 from itertools import chain
 from queue import SimpleQueue
-from secrets import token_hex
 from typing import Any, Final
 
 from sadik.api.http.backup_routes import CURSOR_HEADER, ORDER_HEADER
 from sadik.api.http.paths import escape
 from sadik.cli.remote import Document, HttpReply, Remote, RemoteError
+from sadik.env.entropy import SystemEntropy
 from sadik.env.worker import run_aside
+from sadik.shell import quoted
 
 BODY_BYTES: Final = 512 << 10
 """The usual size of an import request. Proxies such as nginx accept 1 MiB by default."""
@@ -61,7 +62,7 @@ def _requested_pages(remote: Remote, bucket: bytes) -> Iterator[bytes]:
             continue
         before, order = order, answer.headers.get(ORDER_HEADER.lower(), order)
         if before not in ("", order):
-            detail = f"bucket {escape(bucket)} was converted during its export: export it again"
+            detail = f"bucket {quoted(bucket)} was converted during its export: export it again"
             raise RemoteError({"code": "UNAVAILABLE", "detail": detail, "outcome": "refused"})
         if answer.body:
             yield answer.body
@@ -81,7 +82,7 @@ def post_lines(remote: Remote, bucket: bytes, lines: Iterable[bytes]) -> Documen
     try:
         return _post(remote, bucket, body)
     except RemoteError as error:
-        is_too_large = error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and "line" not in error.document
+        is_too_large = error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
         if not is_too_large or len(body) <= BODY_BYTES:
             raise
     return _upload(remote, bucket, [body])
@@ -89,7 +90,7 @@ def post_lines(remote: Remote, bucket: bytes, lines: Iterable[bytes]) -> Documen
 
 def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) -> Document:
     """Send a body in parts (``api/http/uploads.py``). The node imports it once it has the last one."""
-    upload, offset, rest = {"upload": token_hex(16)}, 0, bytearray()
+    upload, offset, rest = {"upload": SystemEntropy().random_bytes(16).hex()}, 0, bytearray()
     is_importing = False
     try:
         for piece in pieces:
@@ -101,17 +102,15 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) 
         is_importing = True
         timeout_s = _TIMEOUT_S + offset // _SLOWEST_BYTES_PER_S
         document = _post(remote, bucket, rest, upload | {"offset": offset, "last": 1}, timeout_s)
-        is_importing = False
-    except RemoteError as error:
-        is_importing &= error.maybe_applied
-        if "takes no parameters" in str(error):
+    except BaseException as error:
+        if "takes no parameters" in str(error) and isinstance(error, RemoteError):
             raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
-        raise
-    finally:
         # Without an answer the node may still be reading the parts. They expire afterwards.
-        if not is_importing:
+        if not is_importing or (isinstance(error, RemoteError) and not error.maybe_applied):
             with suppress(RemoteError):
                 remote.ask("DELETE", _path(bucket), query=upload)
+        raise
+    _ask(remote, "DELETE", bucket, query=upload)
     return document
 
 

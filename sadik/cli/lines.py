@@ -13,7 +13,7 @@ from typing import IO, Final
 
 import click
 
-from sadik.api.http.paths import escape
+from sadik.api.http.paths import escape, unescape
 from sadik.cli.backup import reporting_errors
 from sadik.cli.backup_import import import_backup
 from sadik.cli.files import opened_input, opened_output
@@ -31,6 +31,7 @@ from sadik.errors import InvalidRequest, ProtocolError
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
 from sadik.rdb import RdbError, ServerVersion
+from sadik.shell import quoted
 
 _ADDRESS: Final = re.compile(r"://|:.*@|:[0-9]+(/[0-9]*)?$")
 """Matches a source that is the address of a Redis, and no file name."""
@@ -125,12 +126,17 @@ def _explain_empty(session: CliSession, buckets: list[bytes]) -> None:
         return
     known = session.remote.get("/v1/buckets")["buckets"]
     unknown = []
-    for name in map(escape, buckets):
-        if name in known or name.encode() in DATABASES:
-            session.note(f"bucket {name} has no keys", "yellow")
+    for name in buckets:
+        if escape(name) in known or name in DATABASES:
+            session.note(f"bucket {quoted(name)} has no keys", "yellow")
         else:
-            near = get_close_matches(name.lower(), known, n=1)
-            unknown.append(f"there is no bucket {name}" + (f" (did you mean {near[0]}?)" if near else ""))
+            near = [
+                quoted(unescape(match.encode()))
+                for match in get_close_matches(escape(name).lower(), known, n=1)
+            ]
+            unknown.append(
+                f"there is no bucket {quoted(name)}" + (f" (did you mean {near[0]}?)" if near else "")
+            )
     if unknown:
         raise RemoteError({"code": "NOTFOUND", "detail": "; ".join(unknown), "outcome": "refused"})
 

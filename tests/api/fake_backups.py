@@ -56,6 +56,10 @@ class FakeConfig:
 class FakeLines:
     def __init__(self, administration: FakeAdministration) -> None:
         self._fail = administration._fail
+        self.importer = Mock(upload=lambda bucket, upload_id: self)
+
+    async def delete(self) -> None:
+        self._fail()
 
     async def part(self, bucket: bytes, cursor: int, within: bytes) -> tuple[bytes, int, bytes]:
         return *await self.page(bucket, cursor), b""

@@ -41,7 +41,9 @@ def a_restore_stores_flushed_records() -> Iterator[None]:
 def an_import_deletes_a_large_collection_first() -> Iterator[None]:
     """The first page deletes the key, so an import that stops leaves only a part of the new elements."""
     begin = imports._begin
-    with replaced(imports, "_begin", lambda call, page, step: begin(call, page, replace(step, is_last=True))):
+    with replaced(
+        imports, "_begin", lambda call, step, *page: begin(call, replace(step, is_last=True), *page)
+    ):
         yield
 
 

@@ -14,6 +14,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import contextmanager, suppress
+from itertools import count
 
 import pytest
 import redis
@@ -218,3 +219,30 @@ def check(scene, old, new, fault, status):
     assert {*old[LARGE][1]} <= {*found[LARGE][1]} or found[LARGE] == new[LARGE]
     assert status or found == new
     return sum(found[key] == new[key] for key in new)
+
+
+@pytest.mark.deep
+def test_a_full_node_keeps_its_keys_and_the_dry_run_warns(tmp_path):
+    keys = [f"user:{number}" for number in range(2000)]
+    with (
+        Cluster(1, options=["--memory-max", "80MiB"]) as cluster,
+        connect(node := cluster.nodes["n1"]) as client,
+    ):
+        for key in keys:
+            client.hset(key, mapping={"name": "x" * 200, "visits": 1})
+        sadik(node, "backup", tmp_path / "backup")
+        sadik(node, "export", 0, "--output", tmp_path / "keys.rdb")
+        refusals, numbers = 0, count()
+        while refusals < 10:
+            try:
+                client.mset({f"junk:{next(numbers)}": 1 for _ in range(1000)})
+            except redis.ResponseError:
+                refusals += 1
+                time.sleep(0.3)
+        for source in ([tmp_path / "backup", "--from-bucket", 0], [tmp_path / "keys.rdb", "--force"]):
+            for options, text in ((["--dry-run"], "--memory-max is 80 MiB"), ([], "the memory is full")):
+                words = command(node, "import", *source, *options)
+                done = subprocess.run(words, capture_output=True, text=True, timeout=120)
+                assert text in done.stderr
+            assert (done.returncode, "nothing was done" in done.stderr) == (1, False)
+            assert client.exists(*keys) == len(keys)

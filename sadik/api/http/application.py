@@ -315,7 +315,7 @@ class Application:
             case Route.USERS:
                 return _json(user_routes.list_users(self._logins, self._quotas))
             case Route.BUCKET:
-                return await self._bucket(request, target, reservation)
+                return await self._bucket(request, target, reservation, user)
             case Route.CONVERSION:
                 if not await self._conversions.cancel(target.bucket):
                     raise ProblemError(404, "NOTFOUND", "the bucket is not being converted")
@@ -451,7 +451,7 @@ class Application:
         )
 
     async def _bucket(
-        self, request: web.BaseRequest, target: Target, reservation: Reservation
+        self, request: web.BaseRequest, target: Target, reservation: Reservation, user: User
     ) -> web.Response:
         if request.method == "DELETE":
             if not await self._bucket_changes.remove(target.bucket):
@@ -469,7 +469,7 @@ class Application:
                 )
         document = bodies.properties_document(self._buckets.properties(target.bucket))
         if not is_change and self._quotas is not None:
-            document |= self._quotas.use(b"b" + target.bucket)
+            document |= self._quotas.bucket_use(target.bucket, user.name)
         return _json(document)
 
     async def _operator_route(

@@ -139,10 +139,15 @@ class BucketList(TypedDict):
 
 
 class Use(TypedDict, total=False):
-    """Use of the limits in the whole cluster."""
+    """Use of the limits in the whole cluster.
+
+    Attributes:
+        user_bytes_left: In a bucket's document, the unused part of the requesting user's quota.
+    """
 
     requests_per_second: int
     bytes: int
+    user_bytes_left: int
 
 
 class BucketProperties(Struct, forbid_unknown_fields=True):

@@ -9,19 +9,19 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from sadik.api.http.line_format import has_passed
-from sadik.api.http.paths import escape
 from sadik.cli import tables
 from sadik.cli.key_writer import Destination, EncodedKey, KeyWriter
 from sadik.cli.progress import KeyProgress
 from sadik.cli.redis.conversion import encode_lines, string_line
 from sadik.cli.redis.survey import TOGETHER_ADVICE, KeySurvey, quota_shortages, shortages, value_limit_in
-from sadik.cli.remote import RemoteError
+from sadik.cli.remote import RemoteError, bucket_path
 from sadik.cli.session import CliSession
 from sadik.env.clock import SystemClock
 from sadik.errors import LimitReached, SadikError
 from sadik.node.buckets.key_placement import DATABASES
 from sadik.plurals import counted
 from sadik.rdb import RdbKey, RdbSkipped
+from sadik.shell import quoted
 
 _SAMPLE_BYTES: Final = 4 << 20
 _PROGRESS_KEYS: Final = 1000
@@ -83,9 +83,9 @@ class RedisImport:
                         progress.show(survey.keys, self._source.progress())
         lacking = [*shortages(survey, overview, layout), *quota_shortages(survey, remote)]
         advice = [
-            f"bucket {escape(bucket)} gets keys of {queue}: {TOGETHER_ADVICE}"
+            f"bucket {quoted(bucket)} gets keys of {queue}: {TOGETHER_ADVICE}"
             for bucket, queue in survey.queues.items()
-            if not remote.get(f"/v1/buckets/{escape(bucket)}").get("together")
+            if not remote.get(bucket_path(bucket)).get("together")
         ]
         self._writer.report(
             {"keys": survey.keys, "bytes": survey.size, "shortages": lacking, "advice": advice},

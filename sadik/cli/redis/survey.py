@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from sadik.api.http.line_format import RECORD_BYTES, check_elements, check_length
-from sadik.api.http.paths import escape
 from sadik.cli import tables
 from sadik.cli.remote import Remote, bucket_path
 from sadik.commands.streams.stream_state import stream_items
@@ -17,6 +16,7 @@ from sadik.errors import LimitReached
 from sadik.features.capacity import shortage_of
 from sadik.node.room import Room
 from sadik.rdb import RdbHash, RdbKey, RdbList, RdbSet, RdbSortedSet, RdbStream
+from sadik.shell import quoted
 
 _VALUE_BYTES_MAX: Final[int] = SETTINGS["value_bytes_max"].default
 _QUEUES: Final = re.compile(
@@ -120,10 +120,15 @@ def quota_shortages(survey: KeySurvey, remote: Remote) -> Iterator[str]:
     """A sentence for each quota that the keys would exceed, if all of them are new. Raises RemoteError."""
     for bucket, size in survey.bucket_sizes.items():
         properties = remote.get(bucket_path(bucket))
-        limit, held = properties.get("bytes_max"), properties.get("use", {}).get("bytes", 0)
+        use = properties.get("use", {})
+        if survey.size > (left := use.get("user_bytes_left", survey.size)):
+            needed = tables.size(survey.size)
+            yield f"the keys would take about {needed}, and your user's quota has {tables.size(left)} left"
+            return
+        limit, held = properties.get("bytes_max"), use.get("bytes", 0)
         if limit and held + size > limit:
             effect = ", so it would evict keys" if properties.get("evict") else ""
             yield (
-                f"bucket {escape(bucket)} would hold about {tables.size(held + size)}, and its quota "
+                f"bucket {quoted(bucket)} would hold about {tables.size(held + size)}, and its quota "
                 f"(bytes_max) is {tables.size(limit)}{effect}"
             )

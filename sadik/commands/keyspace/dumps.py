@@ -144,7 +144,7 @@ def fill(call: Call) -> Reply:
     if len(call.arguments) == 3:
         call.transaction.overwrite()
     if found.kind and found.step is not None:
-        return store_page(call, found, found.step)
+        return store_page(call, found.step, found.kind, found.expires_at_ms, found.items, found.expiries)
     if found.kind and 0 <= found.expires_at_ms <= call.now_ms:
         # The key has expired on its way. Its earlier pages have the same expiry.
         if not found.cursor and record.exists:

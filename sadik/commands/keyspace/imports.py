@@ -14,7 +14,7 @@ A key of another type cannot hold the new elements, so the first page deletes it
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from sadik.commands.call import Call
 from sadik.commands.datatypes.whole_collections import STEP
@@ -22,9 +22,6 @@ from sadik.comms.messages import Packed
 from sadik.errors import LimitReached, Unavailable
 from sadik.features.capacity import shortage_of
 from sadik.kernels import typed, versions
-
-if TYPE_CHECKING:
-    from sadik.commands.keyspace.dumps import Dump
 
 
 class ImportStep(Packed, array_like=True, frozen=True):
@@ -46,32 +43,39 @@ class ImportStep(Packed, array_like=True, frozen=True):
     size: int = 0
 
 
-def store_page(call: Call, page: Dump, step: ImportStep) -> int:
-    """Write the elements of a page. Returns the floor, which is 0 if the key keeps no old elements."""
+def store_page(
+    call: Call,
+    step: ImportStep,
+    kind: int,
+    expires_at_ms: int,
+    items: Sequence[tuple[bytes, bytes]],
+    expiries: dict[bytes, int],
+) -> int:
+    """Write the elements of a ``Dump``. Returns the floor, which is 0 if the key keeps no old elements."""
     transaction, owner = call.transaction, call.record
-    if 0 <= page.expires_at_ms <= call.now_ms:
+    if 0 <= expires_at_ms <= call.now_ms:
         return step.floor
-    floor = _begin(call, page, step) if step.is_first else _resume(call, step)
-    may_lapse = bool(page.expiries or (floor and typed.may_lapse(owner.stored)))
+    floor = _begin(call, step, kind, bool(items)) if step.is_first else _resume(call, step)
+    may_lapse = bool(expiries or (floor and typed.may_lapse(owner.stored)))
     # New elements need no quorum read, because there is no older value that they must replace.
     element = transaction.element if floor else transaction.new_element
-    if page.items:
-        owner.open(page.kind, page.expires_at_ms)
-    for count, (name, payload) in enumerate(page.items, 1):
+    if items:
+        owner.open(kind, expires_at_ms)
+    for count, (name, payload) in enumerate(items, 1):
         if not count % STEP:
             call.note_progress()
-        element(owner, page.kind, name).put(payload, page.expiries.get(name, -1))
-    if owner.kind == page.kind:
+        element(owner, kind, name).put(payload, expiries.get(name, -1))
+    if owner.kind == kind:
         if step.is_last and step.replaces:
             owner.end_elements(floor)
-        if step.sets_expiry and owner.expires_at_ms != page.expires_at_ms:
-            owner.expire(page.expires_at_ms)
+        if step.sets_expiry and owner.expires_at_ms != expires_at_ms:
+            owner.expire(expires_at_ms)
         if may_lapse:
             owner.expect_lapse()
     return floor
 
 
-def _begin(call: Call, page: Dump, step: ImportStep) -> int:
+def _begin(call: Call, step: ImportStep, kind: int, has_items: bool) -> int:
     """Check that the import can finish, and return its floor. Deletes a key that cannot be overlaid."""
     owner = call.record
     if step.records and (
@@ -80,9 +84,9 @@ def _begin(call: Call, page: Dump, step: ImportStep) -> int:
         raise LimitReached(f"for this key, node {call.server.node.health.node} {shortage}; nothing was done")
     if owner.readable and not owner.stored:
         return 0
-    is_overlaid = not (step.replaces and step.is_last) and owner.readable and owner.kind == page.kind
+    is_overlaid = not (step.replaces and step.is_last) and owner.readable and owner.kind == kind
     if step.replaces:
-        if page.items:
+        if has_items:
             _check_replicas(call)
         call.transaction.learn_stamps(owner)
         if not is_overlaid:

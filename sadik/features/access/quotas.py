@@ -289,6 +289,13 @@ class Quotas:
             use["bytes"] = quota.held
         return {"use": use}
 
+    def bucket_use(self, bucket: bytes, user: str) -> dict[str, dict[str, int]]:
+        """The usage of a bucket, with the bytes that are left of the asking user's own quota."""
+        document, quota = self.use(b"b" + bucket), self._quotas.get(b"u" + user.encode())
+        if quota is not None and quota.bytes_max:
+            document.setdefault("use", {})["user_bytes_left"] = max(0, quota.bytes_max - quota.held)
+        return document
+
     def start(self) -> None:
         """Start the job that exchanges usage with the other nodes."""
         pace = Pace(self._node.admission, share_min=_SHARE_MIN)

@@ -188,7 +188,7 @@ def limited() -> list[Case]:
     fault = TooManyRequests("bucket 'b' may make 5 requests a second", retry_after_ms=1200)
     lines = Case(Route.LINES, "GET", 429, fault=fault)
     posted = replace(lines, method="POST", headers={"Content-Type": "application/x-ndjson"}, body=b"{}")
-    found = [lines, replace(lines, method="HEAD"), posted]
+    found = [lines, replace(lines, method="HEAD"), replace(lines, method="DELETE", query="upload=u"), posted]
     for route in set(OF_DATA) - {Route.LINES}:
         for method in route.methods:
             headers, body = (JSON, TYPED.get(route)) if method == "POST" else ({}, None)
@@ -284,6 +284,7 @@ def backups() -> list[Case]:
         Case(Route.RESTORE, "POST", 200, headers=bytes_, body=b"packet"),
         Case(Route.LINES, "POST", 200, headers={"Content-Type": "application/x-ndjson"}, body=b"{}"),
     ]
+    good.insert(0, Case(Route.LINES, "DELETE", 204, "upload=u"))
     found = [*good, *(Case(route, "PATCH", 405) for route in BACKUPS)]
     for one in good:
         found += [

@@ -149,6 +149,7 @@ def test_a_user_has_limits_of_its_own() -> None:
         assert (added.json()["requests_per_second"], added.json()["bytes_max"]) == (3, 1 << 40)
         web.quotas.exchange()
         web.credentials = added.json()["token"]
+        assert (await web.ask("GET", "/v1/buckets/a")).json()["use"] == {"user_bytes_left": 1 << 40}
         statuses = [(await web.ask("GET", f"/v1/kv/{bucket}/k")).status for bucket in "abcde"]
         assert statuses == [404] * 3 + [429] * 2
         web.credentials = SECRET.decode()
