@@ -261,7 +261,7 @@ def _note_shared_files(session: CliSession, copier: BackupCopier) -> None:
         session.note(
             "its segments are hard links to the nodes' own files, so a chown or chmod of the backup changes "
             "those too, and a node may then fail to start. For an independent copy, run "
-            f"`{shlex.join(['cp', '-r', path, f'{path}-copy'])}`",
+            f"`cp -r {quoted_path(path)} {quoted_path(f'{path}-copy')}`",
             "yellow",
         )
 
