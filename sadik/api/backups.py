@@ -58,4 +58,6 @@ def backups_of(node: FullNode, resp: RespServer, files: Files, entropy: Entropy,
     )
     relay = BackupRelay(node.peers, node.members.present, checkpoints, restoring)
     config = ConfigRestorer(node, node.users, node.settings, has_secret=resp.logins.wanted)
-    return Backups(checkpoints, restoring, lines, node.administration.processes, relay, config)
+    return Backups(
+        checkpoints, restoring, lines, node.administration.processes, relay, config, node.store.memory
+    )

@@ -16,7 +16,7 @@ import msgspec
 
 from sadik.api.http.line_format import LINE_BYTES_MAX, LONG_LINE, may_continue
 from sadik.cli.remote import RemoteError
-from sadik.decoding import UTF16_MARKS, from_json
+from sadik.decoding import DECODE_ERRORS, UTF16_MARKS, from_json
 from sadik.errors import InvalidRequest, LimitReached
 
 _BODY_BYTES: Final = 1 << 20
@@ -39,6 +39,9 @@ class _LineHead(msgspec.Struct):
     bucket: str = ""
     key: str | None = None
     encoding: str = "text"
+
+
+_DECODER: Final = msgspec.json.Decoder(_LineHead)
 
 
 class Body(NamedTuple):
@@ -121,7 +124,7 @@ def _address(text: bytes, bucket: bytes | None) -> tuple[bytes, bytes | None]:
     if len(text) > LINE_BYTES_MAX:
         raise LimitReached(LONG_LINE)
     try:
-        head = from_json(text, _LineHead)
+        head = _head_of(text)
         raw = a2b_base64 if head.encoding == "base64" else str.encode
         name, key = bucket or raw(head.bucket), None if head.key is None else raw(head.key)
     except ValueError as error:
@@ -130,6 +133,13 @@ def _address(text: bytes, bucket: bytes | None) -> tuple[bytes, bytes | None]:
     if not name:
         raise InvalidRequest("it names no bucket, and --bucket is not given")
     return name, key
+
+
+def _head_of(text: bytes) -> _LineHead:
+    try:
+        return _DECODER.decode(text)
+    except DECODE_ERRORS:
+        return from_json(text, _LineHead)
 
 
 def line_error(number: int, detail: str, cause: RemoteError | None = None) -> RemoteError:

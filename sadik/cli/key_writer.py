@@ -25,7 +25,6 @@ from sadik.errors import LimitReached, SadikError
 from sadik.plurals import counted
 
 _REQUESTS_IN_FLIGHT: Final = 3
-_NO_LINES: Final[Iterator[bytes]] = iter(())
 _NAMED_MAX: Final = 1000
 _SHOWN_MAX: Final = 20
 
@@ -119,15 +118,18 @@ class KeyWriter:
         # Strings without an expiry have requests of their own, because a node reads these fastest.
         strings, others = _ImportRequest(place), _ImportRequest(place)
         for key, encoded in keys:
-            if isinstance(encoded, bytes):
-                request, lines, size, rest = strings, [encoded], len(encoded), _NO_LINES
+            if isinstance(encoded, bytes) and (size := len(encoded)) <= BODY_BYTES:
+                request = strings
+                request.lines.append(encoded)
+                request.keys.append(key)
             else:
-                request, (lines, size) = others, _gather(rest := iter(encoded))
-            if size > BODY_BYTES:
-                self._send_large(place, key, chain(lines, rest))
-                continue
-            request.lines += lines
-            request.keys += [key] * len(lines)
+                lines, size = _gather(rest := iter([encoded] if isinstance(encoded, bytes) else encoded))
+                if size > BODY_BYTES:
+                    self._send_large(place, key, chain(lines, rest))
+                    continue
+                request = others
+                request.lines += lines
+                request.keys += [key] * len(lines)
             request.key_count += 1
             request.size += size
             if request.size >= BODY_BYTES:

@@ -18,8 +18,8 @@ from sadik.shell import quoted
 
 BODY_BYTES: Final = 512 << 10
 """The usual size of an import request. Proxies such as nginx accept 1 MiB by default."""
-_REQUEST_BYTES: Final = 16 << 20
-"""A larger collection is sent as an upload, so that the node need not hold it in memory."""
+_REQUEST_BYTES: Final = 100 << 20
+"""A larger collection is sent as an upload, so that neither side holds it in memory."""
 _SLOWEST_BYTES_PER_S: Final = 100_000
 _HEADERS: Final = {"Content-Type": "application/x-ndjson"}
 _START: Final = "0:"
@@ -72,23 +72,23 @@ def _requested_pages(remote: Remote, bucket: bytes) -> Iterator[bytes]:
 def post_lines(remote: Remote, bucket: bytes, lines: Iterable[bytes]) -> Document:
     """Import lines that end with a newline as one body, so that no collection among them is cut in two.
 
-    A body that is too large for one request, or for a proxy, is sent as an upload. Raises RemoteError.
+    A body that is too large for one request, a proxy or the node is sent as an upload. Raises RemoteError.
     """
-    rest, body = iter(lines), bytearray()
+    rest, taken, size = iter(lines), list[bytes](), 0
     for line in rest:
-        if len(body) > _REQUEST_BYTES:
-            return _upload(remote, bucket, chain([body, line], rest))
-        body += line
+        taken.append(line)
+        if size > _REQUEST_BYTES:
+            return _upload(remote, bucket, chain(taken, rest))
+        size += len(line)
     try:
-        return _post(remote, bucket, body)
+        return _post(remote, bucket, b"".join(taken))
     except RemoteError as error:
-        is_too_large = error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-        if not is_too_large or len(body) <= BODY_BYTES:
+        if error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE or size <= BODY_BYTES:
             raise
-    return _upload(remote, bucket, [body])
+    return _upload(remote, bucket, taken)
 
 
-def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) -> Document:
+def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes]) -> Document:
     """Send a body in parts (``api/http/uploads.py``). The node imports it once it has the last one."""
     upload, offset, rest = {"upload": SystemEntropy().random_bytes(16).hex()}, 0, bytearray()
     is_importing = False
@@ -100,8 +100,7 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) 
                 del rest[:BODY_BYTES]
                 offset += BODY_BYTES
         is_importing = True
-        timeout_s = _TIMEOUT_S + offset // _SLOWEST_BYTES_PER_S
-        document = _post(remote, bucket, rest, upload | {"offset": offset, "last": 1}, timeout_s)
+        document = _post(remote, bucket, rest, upload | {"offset": offset, "last": 1}, offset)
     except BaseException as error:
         if "takes no parameters" in str(error) and isinstance(error, RemoteError):
             raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
@@ -117,10 +116,11 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes | bytearray]) 
 def _post(
     remote: Remote,
     bucket: bytes,
-    body: bytearray,
+    body: bytes | bytearray,
     query: Mapping[str, object] | None = None,
-    timeout_s: float = _TIMEOUT_S,
+    uploaded_bytes: int = 0,
 ) -> Document:
+    timeout_s = _TIMEOUT_S + (uploaded_bytes + len(body)) // _SLOWEST_BYTES_PER_S
     return remote.parsed(
         _ask(remote, "POST", bucket, timeout_s, headers=_HEADERS, body=bytes(body), query=query)
     )

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from sadik.cli import json_lines
+from sadik.cli import json_lines, line_requests
 from sadik.cli.line_requests import pages_of
 from sadik.cli.remote import HttpReply
 from tests.cli.conftest import Ran
@@ -166,6 +166,11 @@ def test_what_is_no_export_is_refused(
     assert (reason or "line 2: it names no bucket") in ran.err
 
 
+@pytest.fixture
+def small_requests(monkeypatch):
+    monkeypatch.setattr(line_requests, "_REQUEST_BYTES", 5 << 20)
+
+
 def collection(count):
     """The lines of one set, of 100 kB each."""
     return b'{"bucket":"a","key":"k","set":["%b"]}\n' % (b"x" * 100_000) * count
@@ -179,7 +184,8 @@ def test_the_lines_of_a_key_stay_in_one_request(scripted, piped):
     assert [asked.body for asked in scripted.asked] == [other, collection(30) + binary, other]
 
 
-@pytest.mark.parametrize(("count", "proxy"), [(200, []), (30, [Answer(413, body=b"<html>")])])
+@pytest.mark.parametrize(("count", "proxy"), [(70, []), (30, [Answer(413, body=b"<html>")])])
+@pytest.mark.usefixtures("small_requests")
 def test_a_key_that_is_too_large_for_one_request_is_uploaded_in_parts(scripted, piped, count, proxy):
     scripted.answers["POST", "/v1/lines/a"] = [
         *proxy,
@@ -196,8 +202,9 @@ def test_a_key_that_is_too_large_for_one_request_is_uploaded_in_parts(scripted, 
     assert (b"".join(part.body for part in parts), removal.method) == (collection(count), "DELETE")
 
 
-@pytest.mark.parametrize("count", [3, 200])
+@pytest.mark.parametrize("count", [3, 70])
 @pytest.mark.parametrize("damage", [lambda data: data[:-50_000], lambda data: gzip.compress(data)[:-20]])
+@pytest.mark.usefixtures("small_requests")
 def test_a_truncated_file_does_not_import_a_part_of_its_last_key(scripted, piped, count, damage):
     scripted.answers["POST", "/v1/lines/a"] = written
     scripted.answers["DELETE", "/v1/lines/a"] = [Answer(204)]

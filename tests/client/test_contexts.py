@@ -111,6 +111,13 @@ def test_older_answer_does_not_take_anything_back():
     assert contexts.context(KEY) == made({1: 5})
 
 
+def test_an_overtaken_read_does_not_take_a_flush_back():
+    contexts = Contexts(10)
+    read(contexts, KEY, flushed := context_of(KEY, floor=7))
+    read(contexts, KEY, made({1: 5}))
+    assert contexts.context(KEY) == flushed
+
+
 def test_replaced_and_forgotten_keys_start_anew():
     """Where a session does not compare, or is told not to."""
     contexts = Contexts(10)

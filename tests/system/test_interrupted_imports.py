@@ -27,6 +27,10 @@ KINDS = ("string", "set", "hash", "zset", "list", "stream")
 FAULTS = ("SIGKILL", "SIGINT", "SIGTERM", "quota", "crash")
 LARGE = "large"
 _PADDING = WHOLE_BYTES // 200
+_UPLOADING = (
+    "from sadik.cli import line_requests, main; line_requests._REQUEST_BYTES = 2 << 20; "
+    "raise SystemExit(main.main())"
+)
 _SIZES = {
     "set": "scard",
     "hash": "hlen",
@@ -41,8 +45,10 @@ def connect(node):
     return redis.Redis.from_url(f"redis://{node.resp}", protocol=2, socket_timeout=30, retry=None)
 
 
-def command(node, *arguments):
-    return [sys.executable, "-m", "sadik.cli.main", "--node", node.http, *map(str, arguments)]
+def command(node, *arguments, uploads=False):
+    """The command line. With ``uploads``, keys above 2 MiB are uploaded in parts, as behind a proxy."""
+    program = ["-c", _UPLOADING] if uploads else ["-m", "sadik.cli.main"]
+    return [sys.executable, *program, "--node", node.http, *map(str, arguments)]
 
 
 def sadik(node, *arguments):
@@ -157,10 +163,10 @@ class Scene:
                 old[key] = "none", []
         return old, new
 
-    def interrupt(self, source, fault, after_s):
+    def interrupt(self, source, fault, after_s, uploads=True):
         """Run an import, and apply a fault after some time. Returns its exit status."""
         options = ["--from-bucket", 0] if source == "backup" else []
-        words = command(self.node, "import", self.directory / source, *options)
+        words = command(self.node, "import", self.directory / source, *options, uploads=uploads)
         with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
             with suppress(subprocess.TimeoutExpired):
                 process.wait(after_s)
@@ -198,7 +204,10 @@ def test_no_key_is_left_truncated_or_absent(tmp_path, points):
             with reading(cluster.nodes["n3"], scene.least):
                 # A quota takes about a second to reach all nodes.
                 status = scene.interrupt(
-                    source, fault, rng.uniform(0 if fault == "quota" else 0.15, 0.95) * took_s[source]
+                    source,
+                    fault,
+                    rng.uniform(0 if fault == "quota" else 0.15, 0.95) * took_s[source],
+                    uploads=point % 2,
                 )
             written = check(scene, old, new, fault, status)
             outcomes[fault, "some" if 0 < written < len(new) else "all or none"] += 1

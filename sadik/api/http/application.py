@@ -379,7 +379,10 @@ class Application:
         if request.method != "POST":
             return b""
         backup_routes.check_type(request, route)
-        return await self._body(request, self._limits.transfer_bytes_max, reservation)
+        bytes_max = self._limits.transfer_bytes_max
+        if route is Route.LINES and self._backups is not None:
+            bytes_max = self._backups.lines_bytes_max(bytes_max)
+        return await self._body(request, bytes_max, reservation)
 
     async def _value(
         self, request: web.BaseRequest, target: Target, reservation: Reservation

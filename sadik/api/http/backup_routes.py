@@ -24,12 +24,14 @@ if TYPE_CHECKING:
     from sadik.features.backups.config_restore import ConfigRestorer
     from sadik.features.backups.restoring import RestoreService
     from sadik.features.processes.local_processes import LocalProcesses
+    from sadik.node.data.memory import MemoryLimit
 
 ROUTES: Final = (Route.CHECKPOINTS, Route.RESTORE, Route.RESTORE_CONFIG, Route.LINES)
 CURSOR_HEADER: Final = "X-Sadik-Cursor"
 """The header with the cursor of the next page, if there is one."""
 ORDER_HEADER: Final = "X-Sadik-Order"
 """The header with ``Lines.key_order``."""
+_LINES_BYTES_LEAST: Final = 16 << 20
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 _LINES: Final = "application/x-ndjson"
@@ -51,6 +53,14 @@ class Backups(NamedTuple):
     siblings: LocalProcesses
     relay: relay.BackupRelay
     config: ConfigRestorer
+    memory: MemoryLimit | None = None
+
+    def lines_bytes_max(self, transfer_bytes_max: int) -> int:
+        """The largest import body. Receiving it takes twice its size, which must fit into the free memory."""
+        if self.memory is None or not self.memory.bytes_max:
+            return transfer_bytes_max
+        free = self.memory.bytes_max - self.memory.used_bytes
+        return min(transfer_bytes_max, max(_LINES_BYTES_LEAST, free // 2))
 
 
 class CheckpointOrder(RequestBody, frozen=True):

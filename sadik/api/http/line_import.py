@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -321,23 +321,28 @@ class _Import:
         self, collection: _Collection, groups: Elements
     ) -> AsyncIterator[tuple[Elements, dict[bytes, int]]]:
         """Parse a collection's lines again, and yield its pages. Consumer groups are added to ``groups``."""
+        page, expiries, size = Elements(), dict[bytes, int](), 0
         async with aclosing(self._read()) as lines:
             async for number, text in lines:
                 if number > collection.last:
-                    return
-                if number < collection.first or has_passed(
-                    (line := _decoded(text)).expires_at_ms, self._now_ms
-                ):
+                    break
+                line = _decoded(text) if number >= collection.first else None
+                if line is None or has_passed(line.expires_at_ms, self._now_ms):
                     continue
-                expiries, part, size = line.field_expiries(), Elements(), 0
-                elements = stored_elements(line, self._bucket, collection.key, self._importer.value_bytes_max)
-                for at, element in enumerate(elements, 1):
-                    is_group = collection.kind == typed.STREAM and element[0].startswith(GROUPS)
-                    (groups if is_group else part).append(element)
-                    size += len(element[0]) + len(element[1])
-                    if part and (at == len(elements) or len(part) == PART_ELEMENTS or size >= PART_BYTES):
-                        yield part, {name: expiries[name] for name, _ in part if name in expiries}
-                        part, size = [], 0
+                times = line.field_expiries()
+                for element in stored_elements(
+                    line, self._bucket, collection.key, self._importer.value_bytes_max
+                ):
+                    name, payload = element
+                    is_group = collection.kind == typed.STREAM and name.startswith(GROUPS)
+                    (groups if is_group else page).append(element)
+                    if name in times:
+                        expiries[name] = times[name]
+                    size += len(name) + len(payload)
+                    if len(page) == PART_ELEMENTS or size >= PART_BYTES:
+                        yield page, expiries
+                        page, expiries, size = [], {}, 0
+        yield page, expiries
 
 
 async def _numbered_lines(chunks: AsyncIterator[bytes]) -> _Lines:
@@ -365,8 +370,13 @@ async def _numbered_lines(chunks: AsyncIterator[bytes]) -> _Lines:
 
 def _decoded(text: bytes) -> ExportLine:
     """Decode one line. Raises InvalidRequest."""
-    with suppress(*DECODE_ERRORS):
+    try:
         return _DECODER.decode(text)
+    except DECODE_ERRORS:
+        return _decoded_leniently(text)
+
+
+def _decoded_leniently(text: bytes) -> ExportLine:
     try:
         return from_json(text, ExportLine)
     except InvalidRequest as error:

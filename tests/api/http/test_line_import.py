@@ -339,3 +339,11 @@ async def test_a_line_of_an_upload_has_a_limit():
             answer = await post(nodes, "n1", b"x", "?upload=u&offset=224&last=1")
         assert (answer.json()["code"], answer.json()["line"]) == ("LIMIT", 2)
         assert await nodes.caller("n1")("GET", "a") == "1"
+
+
+@in_virtual_time
+async def test_a_body_that_would_fill_the_memory_is_refused_before_it_is_read():
+    async with serving(1, "plain") as nodes:
+        nodes.node("n1").store.memory.note(60 << 20, 100 << 20)
+        for size, status in ((20 << 20, 200), ((20 << 20) + 1, 413)):
+            assert (await post(nodes, "n1", b" " * size)).status == status
