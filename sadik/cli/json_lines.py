@@ -8,16 +8,15 @@ import re
 from binascii import a2b_base64
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import chain, groupby
-from operator import itemgetter
+from itertools import chain
 from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from sadik.api.http.line_format import LINE_BYTES_MAX, LONG_LINE, may_continue
+from sadik.api.http.line_format import LINE_BYTES_MAX, long_line_error, may_continue
+from sadik.cli.line_requests import reworded
 from sadik.cli.remote import RemoteError
 from sadik.decoding import DECODE_ERRORS, UTF16_MARKS, from_json
-from sadik.errors import InvalidRequest, LimitReached
 
 _BODY_BYTES: Final = 1 << 20
 """The most bytes of lines in one request. The lines of a larger key are sent alone."""
@@ -29,16 +28,24 @@ _HINTS: Final = {
 }
 """Frequent faults of lines, with their remedies."""
 
-_Line = tuple[bytes, object, int, bytes]
-"""The bucket, key, number and text of a line."""
 
-
-class _LineHead(msgspec.Struct):
-    """The fields of a line that name its key."""
+class _LineHead(msgspec.Struct, gc=False):
+    """The fields that name a line's key, and those that show that it is no collection."""
 
     bucket: str = ""
     key: str | None = None
     encoding: str = "text"
+    value: msgspec.Raw = msgspec.Raw()
+    siblings: msgspec.Raw = msgspec.Raw()
+
+
+class _Line(msgspec.Struct, gc=False):
+    """A non-empty line. ``collection`` is its key, or None if the line is complete by itself."""
+
+    number: int
+    text: bytes
+    bucket: bytes
+    collection: bytes | None
 
 
 _DECODER: Final = msgspec.json.Decoder(_LineHead)
@@ -63,76 +70,96 @@ def lines_of(start: bytes, file: IO[bytes]) -> Iterator[bytes]:
 
 
 def bodies_of(lines: Iterable[bytes], bucket: bytes | None) -> Iterator[Body]:
-    """Group lines into bodies. Each has one bucket, and all consecutive lines of its keys.
+    """Group lines into bodies. Each has one bucket, and all consecutive lines of its collections.
+
+    The caller must consume the lines of a body before it asks for the next one.
 
     Raises:
         RemoteError: A line is invalid. The complete keys before it have been yielded.
     """
-    name, numbers, texts, size = b"", list[int](), list[bytes](), 0
+    reader, batch, size = _Reader(lines, bucket), list[_Line](), 0
     try:
-        for (target, _), group in groupby(_parsed(lines, bucket), itemgetter(0, 1)):
-            own: list[_Line] = []
-            own_size = 0
-            for line in group:
-                own.append(line)
-                if (own_size := own_size + len(line[3])) > _BODY_BYTES:
-                    break
-            if texts and (target != name or size + own_size > _BODY_BYTES):
-                yield Body(name, numbers, texts)
-                numbers, texts, size = [], [], 0
-            if own_size > _BODY_BYTES:
-                read: list[int] = []
-                yield Body(target, read, _texts(chain(own, group), read))  # noqa: B031
-                continue
-            name, size = target, size + own_size
-            for _, _, number, text in own:
-                numbers.append(number)
-                texts.append(text)
+        while (line := reader.next_key()) is not None:
+            key_lines, key_size = [line], len(line.text)
+            while key_size <= _BODY_BYTES and (part := reader.next_part()) is not None:
+                key_lines.append(part)
+                key_size += len(part.text)
+            if batch and (line.bucket != batch[0].bucket or size + key_size > _BODY_BYTES):
+                yield _body(batch[0].bucket, batch)
+                batch, size = [], 0
+            if key_size > _BODY_BYTES:
+                # The other lines of a large collection are read while they are sent.
+                yield _body(line.bucket, chain(key_lines, iter(reader.next_part, None)))
+            else:
+                batch += key_lines
+                size += key_size
     except RemoteError:
-        if texts:
-            yield Body(name, numbers, texts)
+        if batch:
+            yield _body(batch[0].bucket, batch)
         raise
-    if texts:
-        yield Body(name, numbers, texts)
+    if batch:
+        yield _body(batch[0].bucket, batch)
 
 
-def _texts(lines: Iterable[_Line], numbers: list[int]) -> Iterator[bytes]:
-    for _, _, number, text in lines:
-        numbers.append(number)
-        yield text
+def _body(bucket: bytes, lines: Iterable[_Line]) -> Body:
+    numbers: list[int] = []
+
+    def texts() -> Iterator[bytes]:
+        for line in lines:
+            numbers.append(line.number)
+            yield line.text
+
+    return Body(bucket, numbers, texts())
 
 
-def _parsed(lines: Iterable[bytes], bucket: bytes | None) -> Iterator[_Line]:
-    """The non-empty lines. Raises RemoteError at an invalid one."""
-    previous = b""
-    for number, text in enumerate(lines, 1):
-        if text.isspace() or not text:
-            continue
+class _Reader:
+    """Reads the non-empty lines key by key, with one line of lookahead."""
+
+    def __init__(self, lines: Iterable[bytes], bucket: bytes | None) -> None:
+        self._lines = ((number, text) for number, text in enumerate(lines, 1) if text and not text.isspace())
+        self._bucket = bucket
+        self._last: _Line | None = None
+        self._ahead: tuple[int, bytes] | None = None
+
+    def next_key(self) -> _Line | None:
+        """The first line of the next key; None at the end. Raises RemoteError."""
+        numbered, self._ahead = self._ahead or next(self._lines, None), None
+        self._last = numbered and self._parse(*numbered)
+        return self._last
+
+    def next_part(self) -> _Line | None:
+        """The next line of the current collection; None after its last one.
+
+        Raises:
+            RemoteError: The next line is invalid, and may belong to the collection.
+        """
+        last = self._last
+        if last is None or last.collection is None or (numbered := next(self._lines, None)) is None:
+            return None
         try:
-            name, key = _address(text, bucket)
-        except InvalidRequest as error:
-            if not may_continue(previous, text.strip()):
-                # This ends the group of the previous key, which is complete.
-                yield b"", None, number, b""
-            raise line_error(number, str(error)) from None
-        yield name, number if key is None else key, number, text
-        previous = text
+            line = self._parse(*numbered)
+            if (line.bucket, line.collection) == (last.bucket, last.collection):
+                return line
+        except RemoteError as error:
+            if may_continue(last.text, numbered[1].strip()):
+                raise reworded(error, f"{error}; the earlier lines of this key were not written") from None
+        self._last, self._ahead = None, numbered
+        return None
 
-
-def _address(text: bytes, bucket: bytes | None) -> tuple[bytes, bytes | None]:
-    """The target bucket and the key of a line. Raises InvalidRequest."""
-    if len(text) > LINE_BYTES_MAX:
-        raise LimitReached(LONG_LINE)
-    try:
-        head = _head_of(text)
-        raw = a2b_base64 if head.encoding == "base64" else str.encode
-        name, key = bucket or raw(head.bucket), None if head.key is None else raw(head.key)
-    except ValueError as error:
-        hint = next((f"; {advice}" for mark, advice in _HINTS.items() if re.search(mark, text.strip())), "")
-        raise InvalidRequest(f"this is no line of an export: {error}{hint}") from None
-    if not name:
-        raise InvalidRequest("it names no bucket, and --bucket is not given")
-    return name, key
+    def _parse(self, number: int, text: bytes) -> _Line:
+        if len(text) > LINE_BYTES_MAX:
+            raise line_error(number, str(long_line_error(LINE_BYTES_MAX)))
+        try:
+            head = _head_of(text)
+            raw = a2b_base64 if head.encoding == "base64" else str.encode
+            bucket = self._bucket or raw(head.bucket)
+            collection = None if head.key is None or head.value or head.siblings else raw(head.key)
+        except ValueError as error:
+            hint = next((f"; {hint}" for mark, hint in _HINTS.items() if re.search(mark, text.strip())), "")
+            raise line_error(number, f"this is no line of an export: {error}{hint}") from None
+        if not bucket:
+            raise line_error(number, "it names no bucket, and --bucket is not given")
+        return _Line(number, text, bucket, collection)
 
 
 def _head_of(text: bytes) -> _LineHead:

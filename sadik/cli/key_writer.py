@@ -45,10 +45,10 @@ class _ImportRequest:
 
     Attributes:
         key_count: The number of keys before any was refused.
-        refused: The keys that are past a limit of the node, with its reason.
+        refused: The keys that exceed a limit of the node, with its reason.
     """
 
-    place: Destination
+    destination: Destination
     lines: list[bytes] = field(default_factory=list)
     keys: list[bytes] = field(default_factory=list)
     size: int = 0
@@ -59,13 +59,15 @@ class _ImportRequest:
         """Write all keys that are within the limits. Raises RemoteError."""
         while self.lines:
             try:
-                post_lines(remote, self.place.bucket, self.lines)
+                post_lines(remote, self.destination.bucket, self.lines)
                 break
             except RemoteError as error:
                 if not (line := error.document.get("line")):
                     raise
                 key = self.keys[line - 1]
-                self.refused[key] = _refusal(remote, error, key)
+                # The node has written the earlier keys of this request.
+                Remote.wrote |= key != self.keys[0]
+                self.refused[key] = _exceeded_limit(remote, error, key)
                 while line < len(self.keys) and self.keys[line] == key:
                     line += 1
                 self.lines, self.keys = self.lines[line:], self.keys[line:]
@@ -113,10 +115,10 @@ class KeyWriter:
                 error = RemoteError({"code": "ERR", "detail": str(error), "outcome": "refused"})
             raise stopped(error, counted(self.written, "key")) from None
 
-    def write(self, place: Destination, keys: Iterable[EncodedKey]) -> None:
+    def write(self, destination: Destination, keys: Iterable[EncodedKey]) -> None:
         """Replace keys of one bucket. Raises RemoteError."""
         # Strings without an expiry have requests of their own, because a node reads these fastest.
-        strings, others = _ImportRequest(place), _ImportRequest(place)
+        strings, others = _ImportRequest(destination), _ImportRequest(destination)
         for key, encoded in keys:
             if isinstance(encoded, bytes) and (size := len(encoded)) <= BODY_BYTES:
                 request = strings
@@ -125,7 +127,7 @@ class KeyWriter:
             else:
                 lines, size = _gather(rest := iter([encoded] if isinstance(encoded, bytes) else encoded))
                 if size > BODY_BYTES:
-                    self._send_large(place, key, chain(lines, rest))
+                    self._send_large(destination, key, chain(lines, rest))
                     continue
                 request = others
                 request.lines += lines
@@ -152,27 +154,27 @@ class KeyWriter:
             origin = {} if database is None else {"database": database}
             self._left_out.append({**origin, "key": name, "detail": detail})
 
-    def report(self, figures: Document, *lines: str) -> None:
+    def report(self, statistics: Document, *lines: str) -> None:
         """Print the result, with the keys that have expired or were left out."""
         counts = {"expired": self.expired, "left_out_count": self.left_out_count}
         if self.siblings_dropped:
             counts["siblings_dropped"] = self.siblings_dropped
-        self._session.show({**figures, **counts, "left_out": self._left_out}, *lines)
+        self._session.show({**statistics, **counts, "left_out": self._left_out}, *lines)
         if self.expired:
             self._session.note(f"{counted(self.expired, 'key')} had expired", "yellow")
         note_dropped_siblings(self._session, self.siblings_dropped)
         self._note_left_out()
 
-    def _send_large(self, place: Destination, key: bytes, lines: Iterable[bytes]) -> None:
+    def _send_large(self, destination: Destination, key: bytes, lines: Iterable[bytes]) -> None:
         """Send one key by itself. Its lines are made while they are sent."""
         self._wait(0)
         try:
-            post_lines(self._session.remote, place.bucket, map(self._checked, lines))
+            post_lines(self._session.remote, destination.bucket, map(self._checked, lines))
             self.written += 1
         except LimitReached as error:
-            self.leave_out(str(error), place.database, key)
+            self.leave_out(str(error), destination.database, key)
         except RemoteError as error:
-            self.leave_out(_refusal(self._session.remote, error, key), place.database, key)
+            self.leave_out(_exceeded_limit(self._session.remote, error, key), destination.database, key)
 
     def _checked(self, line: bytes) -> bytes:
         if len(line) > LINE_BYTES_MAX:
@@ -196,7 +198,7 @@ class KeyWriter:
             self._in_flight.popleft()
             self.written += request.key_count - len(request.refused)
             for key, reason in request.refused.items():
-                self.leave_out(reason, request.place.database, key)
+                self.leave_out(reason, request.destination.database, key)
             self.show_progress()
 
     def _note_left_out(self) -> None:
@@ -224,7 +226,7 @@ def note_dropped_siblings(session: CliSession, count: int) -> None:
         session.note(f"{counted(count, 'sibling')} left out, because {reason}", "yellow")
 
 
-def _refusal(remote: Remote, error: RemoteError, key: bytes) -> str:
+def _exceeded_limit(remote: Remote, error: RemoteError, key: bytes) -> str:
     """The reason why a key exceeds a limit. Any other error is raised, because it stops the import."""
     line, detail = error.document.pop("line", 0), error.document["detail"]
     if line and error.document["code"] == LimitReached.code and not error.maybe_applied:

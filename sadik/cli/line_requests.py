@@ -109,7 +109,8 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes]) -> Document:
             with suppress(RemoteError):
                 remote.ask("DELETE", _path(bucket), query=upload)
         raise
-    _ask(remote, "DELETE", bucket, query=upload)
+    with suppress(RemoteError):
+        _ask(remote, "DELETE", bucket, query=upload)
     return document
 
 

@@ -178,16 +178,15 @@ class SiblingValues:
         self, bucket: bytes, pages: Sequence[tuple[bytes, Dump]]
     ) -> list[int | SadikError]:
         """Write one page of each of some keys. Returns each reply (``imports.store_page``) or error."""
-        session, jobs = Session.of_http(bucket), []
-        for key, page in pages:
-            # The memory limit admits or refuses a key with its first page.
-            command = ADD if page.step is None or page.step.is_first else FILL
-            jobs.append(job_of(session, command, [command.word.upper(), key, encode(page)]))
+        # The memory limit and admission control accept or refuse a key with its first page.
+        is_admitted = not any(page.step is None or page.step.is_first for _, page in pages)
+        session, command = Session.of_http(bucket), FILL if is_admitted else ADD
+        jobs = [job_of(session, command, [command.word.upper(), key, encode(page)]) for key, page in pages]
         return [
             reply.cause or failure_of(ErrorReply(reply.value))
             if isinstance(reply, Failure)
             else cast("int", reply)
-            for reply in await self._run_all(bucket, jobs)
+            for reply in await self._server.executor.run_jobs(session, jobs, is_admitted=is_admitted)
         ]
 
     async def import_page(self, bucket: bytes, key: bytes, page: Dump) -> int:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 import msgspec
 from aiohttp import web
 
+from sadik.api.http.line_format import LINE_BYTES_MAX
 from sadik.api.http.operator_routes import RequestBody, decode
 from sadik.api.http.paths import Route, Target, parse_query
 from sadik.api.http.problems import ProblemError
@@ -31,7 +32,8 @@ CURSOR_HEADER: Final = "X-Sadik-Cursor"
 """The header with the cursor of the next page, if there is one."""
 ORDER_HEADER: Final = "X-Sadik-Order"
 """The header with ``Lines.key_order``."""
-_LINES_BYTES_LEAST: Final = 16 << 20
+_LINES_BYTES_MIN: Final = 16 << 20
+"""An import body of this size is accepted however little memory is free."""
 _JSON: Final = "application/json"
 _BYTES: Final = "application/octet-stream"
 _LINES: Final = "application/x-ndjson"
@@ -56,11 +58,11 @@ class Backups(NamedTuple):
     memory: MemoryLimit | None = None
 
     def lines_bytes_max(self, transfer_bytes_max: int) -> int:
-        """The largest import body. Receiving it takes twice its size, which must fit into the free memory."""
+        """The largest import body or line. Receiving it takes twice its size of the free memory."""
         if self.memory is None or not self.memory.bytes_max:
             return transfer_bytes_max
         free = self.memory.bytes_max - self.memory.used_bytes
-        return min(transfer_bytes_max, max(_LINES_BYTES_LEAST, free // 2))
+        return min(transfer_bytes_max, max(_LINES_BYTES_MIN, free // 2))
 
 
 class CheckpointOrder(RequestBody, frozen=True):
@@ -101,7 +103,7 @@ async def answer(backups: Backups | None, target: Target, method: str, body: byt
     if backups is None:
         raise ProblemError(404, "NOCLUSTER", "this server has no files to back up")
     if target.route is Route.LINES:
-        return await _lines(backups.lines, target, method, body)
+        return await _lines(backups, target, method, body)
     if target.route is Route.RESTORE:
         return await _restore(backups, target, body)
     if target.route is Route.RESTORE_CONFIG:
@@ -146,10 +148,11 @@ async def _restore(backups: Backups, target: Target, body: bytes) -> web.Respons
     return _document(await backups.restoring.merge(body, cluster_id, made_ms))
 
 
-async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.Response:
+async def _lines(backups: Backups, target: Target, method: str, body: bytes) -> web.Response:
+    lines = backups.lines
     if method == "POST":
         return _document(
-            await (_upload(lines, target, body) if target.query else lines.write(target.bucket, body))
+            await (_upload(backups, target, body) if target.query else lines.write(target.bucket, body))
         )
     if method == "DELETE":
         await lines.importer.upload(target.bucket, _query(target, "upload")["upload"]).delete()
@@ -171,12 +174,14 @@ async def _lines(lines: Lines, target: Target, method: str, body: bytes) -> web.
     return web.Response(body=found, headers=headers)
 
 
-async def _upload(lines: Lines, target: Target, body: bytes) -> dict[str, int]:
+async def _upload(backups: Backups, target: Target, body: bytes) -> dict[str, int]:
     """Store a part of an upload, or import the whole upload if this part is its last."""
-    given, importer = _query(target, "upload", "offset", optional="last"), lines.importer
+    given, importer = _query(target, "upload", "offset", optional="last"), backups.lines.importer
     upload, offset = importer.upload(target.bucket, given["upload"]), _number(given["offset"], "offset")
     if _number(given["last"] or "0", "last"):
-        return await importer.write(target.bucket, body, upload, offset)
+        return await importer.write(
+            target.bucket, body, upload, offset, backups.lines_bytes_max(LINE_BYTES_MAX)
+        )
     await upload.store(offset, body, importer.clock.wall_ms())
     return {"lines": 0, "expired": 0}
 

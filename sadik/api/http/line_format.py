@@ -52,12 +52,9 @@ NO_EXPIRY: Final = (None, -1)
 RECORD_BYTES: Final = 100
 """The stored bytes of a key or element, apart from its name and value."""
 LINE_BYTES_MAX: Final = 256 << 20
-LONG_LINE: Final = (
-    f"the line is longer than {LINE_BYTES_MAX >> 20} MiB; split a collection into several lines"
-)
 _EXPIRY_MAX_MS: Final = (1 << 63) - 1
 _FIELD_EXPIRY_MAX_MS: Final = (1 << 48) - 1
-_UP_TO_KEY: Final = re.compile(rb'.{0,1000}?"key"\s*:\s*(?:"(?:[^"\\]|\\.)*+"|[^,}]*.)')
+_KEY_FIELD: Final = re.compile(rb'"key"\s*:\s*("(?:[^"\\]|\\.)*+"|[^",}\s]++(?=.))')
 _ENTRY_ID: Final = re.compile(r"([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 EntryFields = list[str] | dict[str, str]
@@ -212,10 +209,22 @@ def stored_elements(line: ExportLine, bucket: bytes, key: bytes, value_bytes_max
     return pairs
 
 
-def may_continue(previous: bytes, damaged: bytes) -> bool:
-    """Whether an invalid line may have the key of the previous line, as in a truncated file."""
-    head = _UP_TO_KEY.match(previous)
-    return head is not None and head[0].startswith(damaged[: head.end()])
+def may_continue(previous: bytes, invalid: bytes) -> bool:
+    """Whether an invalid line may belong to the collection of the previous line, as in a truncated file.
+
+    It does not if it is no JSON object, or names another key in the same encoding.
+    """
+    if not invalid.startswith(b"{"):
+        return False
+    keys = set(_KEY_FIELD.findall(invalid))
+    is_comparable = keys and (b'"base64"' in invalid) == (b'"base64"' in previous)
+    return not (is_comparable and keys.isdisjoint(_KEY_FIELD.findall(previous)))
+
+
+def long_line_error(bytes_max: int) -> LimitReached:
+    return LimitReached(
+        f"the line is longer than {bytes_max >> 20} MiB; split a collection into several lines"
+    )
 
 
 def positions_of(count: int) -> list[bytes]:

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from sadik.api.http.bodies import encode_metadata
 from sadik.api.http.line_format import (
     LINE_BYTES_MAX,
-    LONG_LINE,
     NO_EXPIRY,
     RECORD_BYTES,
     Elements,
@@ -27,6 +26,7 @@ from sadik.api.http.line_format import (
     ExportLine,
     check_length,
     has_passed,
+    long_line_error,
     may_continue,
     stored_elements,
     strings_in,
@@ -42,7 +42,7 @@ from sadik.commands.keyspace.imports import ImportStep
 from sadik.commands.sibling_values import SiblingValues
 from sadik.decoding import DECODE_ERRORS, from_json, utf8_of
 from sadik.env.clock import Clock
-from sadik.errors import InvalidRequest, LimitReached, SadikError
+from sadik.errors import InvalidRequest, QuorumMissed, SadikError
 from sadik.features.collections.stream_records import GROUPS
 from sadik.kernels import typed
 from sadik.node.buckets.registry import BucketRegistry
@@ -79,7 +79,12 @@ class LineImporter:
         return Upload(self.values, self.run, bucket, upload_id)
 
     async def write(
-        self, bucket: bytes, body: bytes, upload: Upload | None = None, offset: int = 0
+        self,
+        bucket: bytes,
+        body: bytes,
+        upload: Upload | None = None,
+        offset: int = 0,
+        line_bytes_max: int = LINE_BYTES_MAX,
     ) -> dict[str, int]:
         """Write the keys of a body, which may follow the first ``offset`` bytes of an upload.
 
@@ -101,7 +106,7 @@ class LineImporter:
             for first in range(0, len(body), _BATCH_BYTES):
                 yield body[first : first + _BATCH_BYTES]
 
-        return await _Import(self, bucket, lambda: _numbered_lines(chunks())).run()
+        return await _Import(self, bucket, lambda: _numbered_lines(chunks(), line_bytes_max)).run()
 
     async def _write_strings(self, bucket: bytes, body: bytes) -> int:
         """The fast path for a body that has only strings. Returns their number.
@@ -143,7 +148,7 @@ class _Collection:
 
 @dataclass(slots=True)
 class _Batch:
-    """Writes of different keys, each by the number of its first line."""
+    """Writes of different keys, keyed by their first line numbers."""
 
     keys: set[bytes] = field(default_factory=set)
     strings: dict[int, list[bytes]] = field(default_factory=dict)
@@ -255,13 +260,20 @@ class _Import:
     def _page(self, collection: _Collection, elements: Elements, expiries: dict[bytes, int]) -> Dump:
         """The page that writes a whole collection."""
         at_ms = collection.expires_at_ms
-        # A bucket's default TTL is the only expiry that -1 removes from a key that is not replaced.
-        overrides_ttl = at_ms not in NO_EXPIRY or (at_ms == -1 and self._default_expiry_ms != -1)
-        step = ImportStep(collection.replaces, collection.replaces or overrides_ttl)
+        # When adding to a key, -1 clears its expiry only if the bucket has a default TTL.
+        has_expiry = at_ms not in NO_EXPIRY or (at_ms == -1 and self._default_expiry_ms != -1)
+        step = ImportStep(replaces=collection.replaces, sets_expiry=collection.replaces or has_expiry)
         # Coordinators before version 0.7.0 ignore the step, and replace the key if the cursor is 0.
         cursor = 0 if collection.replaces else 1
         at_ms = at_ms or self._default_expiry_ms
-        return Dump((), collection.kind, at_ms, elements, cursor, expiries=expiries, step=step)
+        return Dump(
+            kind=collection.kind,
+            expires_at_ms=at_ms,
+            items=elements,
+            cursor=cursor,
+            expiries=expiries,
+            step=step,
+        )
 
     async def _end_collection(self) -> None:
         collection, self._collection = self._collection, None
@@ -300,11 +312,11 @@ class _Import:
         groups: Elements = []
         try:
             async for elements, expiries in self._parts_of(collection, groups):
-                floor = await values.import_page(
+                cleared_at = await values.import_page(
                     self._bucket, key, replace(page, items=elements, expiries=expiries, step=step)
                 )
                 if step.is_first:
-                    page, step = replace(page, cursor=1), replace(step, is_first=False, floor=floor)
+                    page, step = replace(page, cursor=1), replace(step, is_first=False, cleared_at=cleared_at)
             # The consumer groups come last, so that no consumer reads a part of the stream.
             await values.import_page(
                 self._bucket, key, replace(page, items=groups, step=replace(step, is_last=True))
@@ -312,7 +324,8 @@ class _Import:
         except SadikError as error:
             if step.is_first:
                 raise _line_error(collection.first, error) from None
-            if collection.replaces and not step.floor:
+            if _is_out_of_memory(error) and collection.replaces and not step.cleared_at:
+                # A retry cannot complete this new key. After other errors a retry may have done so already.
                 await self._importer.run(self._bucket, [[b"DEL", key]])
             partly = "; some elements of the key may have been written"
             raise _line_error(collection.first, error, partly, outcome="unknown") from None
@@ -345,7 +358,7 @@ class _Import:
         yield page, expiries
 
 
-async def _numbered_lines(chunks: AsyncIterator[bytes]) -> _Lines:
+async def _numbered_lines(chunks: AsyncIterator[bytes], line_bytes_max: int) -> _Lines:
     """The non-empty lines with their numbers. Other requests run between two chunks."""
     number, unfinished = 0, bytearray()
     async for chunk in chunks:
@@ -361,8 +374,8 @@ async def _numbered_lines(chunks: AsyncIterator[bytes]) -> _Lines:
                 if stripped := text.strip():
                     yield number, stripped
             unfinished += rest
-            if len(unfinished) > LINE_BYTES_MAX:
-                raise _line_error(number + 1, LimitReached(LONG_LINE))
+            if len(unfinished) > line_bytes_max:
+                raise _line_error(number + 1, long_line_error(line_bytes_max))
         await asyncio.sleep(0)
     if stripped := bytes(unfinished).strip():
         yield number + 1, stripped
@@ -381,6 +394,12 @@ def _decoded_leniently(text: bytes) -> ExportLine:
         return from_json(text, ExportLine)
     except InvalidRequest as error:
         raise InvalidRequest(f"this is no line of an export: {error}") from None
+
+
+def _is_out_of_memory(error: SadikError) -> bool:
+    """Whether the coordinator or a replica has refused a write for lack of memory."""
+    reasons = [reason for _, reason in error.reasons] if isinstance(error, QuorumMissed) else []
+    return any("memory is full" in text for text in (str(error), *reasons))
 
 
 def _line_error(number: int, error: SadikError, consequence: str = "", **members: object) -> ProblemError:

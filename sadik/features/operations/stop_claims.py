@@ -1,14 +1,15 @@
 """Mutual exclusion between the stop hooks of different nodes.
 
 The quorum check alone lets two hooks pass together, because each sees the other node still running. So a hook
-publishes a claim, and then checks the quorums without all nodes that have one. This is the one-bit algorithm
-of Burns and Lamport, except that nodes conflict only if stopping all of them would cost a quorum.
+publishes a claim, and then checks the quorums as if all nodes with a claim had stopped. This is the one-bit
+algorithm of Burns and Lamport, except that nodes conflict only if stopping all of them costs a quorum.
 
 Each poll of a hook takes two steps. Both ask every process for its state with a ``STOP_CLAIM`` message.
 
-1. Check without the cleared nodes and the claimants with a lower name. On failure, withdraw the claim.
-2. Claim, and check without all cleared nodes and claimants. On success the node is cleared to stop. On
-   failure the claim stays until the next poll.
+1. Check the quorums as if the cleared nodes, and the claimants with a lower name, had stopped. On failure,
+   withdraw the claim.
+2. Claim, and check as if all cleared nodes and claimants had stopped. On success the node is cleared to stop.
+   On failure the claim stays until the next poll.
 
 * **Safety.** Of the nodes that are cleared together, the last one to claim has seen all the other claims.
 * **Progress.** The claimant with the highest name makes the same check twice, so it withdraws or is cleared.
@@ -49,7 +50,10 @@ class StopState(IntEnum):
 
 
 class StopClaim(Packed, frozen=True):
-    """STOP_CLAIM and its reply. A request has a state only between the processes of one node, to share it."""
+    """STOP_CLAIM and its reply.
+
+    A request without a state is a query. One with a state updates a sibling process.
+    """
 
     state: StopState | None = None
 
@@ -85,6 +89,7 @@ class StopClaims:
         # This holds the claim even if the lease expires, or a second hook withdraws it, during the check.
         self._checks_in_flight += 1
         try:
+            await self._set(StopState.CLAIMED)
             refusal = check(await self.stopping(terminating))
             await self._set(StopState.CLAIMED if refusal and not refusal.is_permanent else StopState.CLEARED)
         finally:
@@ -124,7 +129,7 @@ class StopClaims:
     def _answer(self, sender: NodeId, request: StopClaim) -> StopClaim:
         now_ns = self._clock.monotonic_ns()
         if request.state is not None and node_of(sender) == node_of(self._me):
-            self._claimed_until_ns = now_ns + _CLAIM_NS * (request.state == StopState.CLAIMED)
+            self._claimed_until_ns = now_ns + _CLAIM_NS if request.state == StopState.CLAIMED else now_ns
             if request.state == StopState.CLEARED:
                 self._cleared_until_ns = now_ns + _CLEARANCE_NS
         if now_ns < self._cleared_until_ns:

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from sadik.api.http import line_import, uploads
+from sadik.api.http import backup_routes, line_import, uploads
 from sadik.api.http.line_format import positions_of
 from sadik.commands.datatypes import whole_collections
 from sadik.commands.sibling_values import SiblingValues
@@ -182,7 +182,7 @@ async def test_a_new_key_that_is_refused_halfway_is_removed():
     async with serving(3, "plain") as nodes:
         with small_commits(), before_each_page(overflow):
             answer = await post(nodes, "n1", lines("set", [*range(60)]))
-        assert answer.status >= 500
+        assert answer.json()["outcome"] == "unknown"
         assert await nodes.caller("n1")("EXISTS", "k") == 0
 
 
@@ -248,6 +248,14 @@ async def test_a_truncated_body_does_not_truncate_its_last_collection(cut):
         assert await nodes.caller("n1")("KEYS", "*") == ["a"]
         answer = await post(nodes, "n1", b"".join(whole) + b'{"key":"other","set"')
         assert (answer.json()["line"], await nodes.caller("n1")("SCARD", "k")) == (3, 20)
+
+
+@in_virtual_time
+async def test_a_line_that_is_cut_before_its_key_may_belong_to_the_previous_one():
+    async with serving(1, "plain") as nodes:
+        await post(nodes, "n1", lines("set", [1, 2]))
+        answer = await post(nodes, "n1", b'{"hash":{"a":1},"key":"k","replace":true}\n{"hash":{"b":')
+        assert (answer.json()["line"], await state(nodes.caller("n1"))) == (2, ("set", [1, 2]))
 
 
 @pytest.mark.parametrize("key", [7, "7"])
@@ -335,7 +343,7 @@ async def test_empty_lines_cost_little_and_keep_the_numbers_of_later_lines():
 async def test_a_line_of_an_upload_has_a_limit():
     async with serving(1, "plain") as nodes:
         await post(nodes, "n1", b'{"key":"a","value":"1"}\n' + b"x" * 200, "?upload=u&offset=0")
-        with patch.object(line_import, "LINE_BYTES_MAX", 100):
+        with patch.object(backup_routes, "LINE_BYTES_MAX", 100):
             answer = await post(nodes, "n1", b"x", "?upload=u&offset=224&last=1")
         assert (answer.json()["code"], answer.json()["line"]) == ("LIMIT", 2)
         assert await nodes.caller("n1")("GET", "a") == "1"
