@@ -1,7 +1,8 @@
-"""Metrics of a node's cluster: links, membership, moves of data, hints, repair, requests under way.
+"""Prometheus metrics about the cluster: links, membership, rebalancing, hints, repair and pending batches.
 
-Everything is read at scrape time from statistics that the parts keep anyway. The only labels that grow with
-the cluster are node ids; their number is bounded here or by the part that keeps the statistics.
+Each private function returns one table of metrics. All values are read at scrape time from statistics that
+the node's services keep anyway. The only labels that grow with the cluster are node ids; their number is
+bounded here or by the service that keeps the statistics.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _LANES: Final = {DATA: "data", BULK: "bulk"}
 
 
 def export_cluster(registry: Registry, node: FullNode) -> None:
-    """Declare the metrics of other nodes and of repair; the coordinator declares its own."""
+    """Register the cluster and repair metrics. The coordinator registers its own metrics."""
     for table in (
         _links,
         _calls,
@@ -51,7 +52,7 @@ def export_cluster(registry: Registry, node: FullNode) -> None:
 def _links(node: FullNode) -> MetricTable:
     labels = ("peer", "lane")
     times_ns = round_trips(node.transport.statistics(), node.members.view.layout.zones)
-    owed = backlogs(node.batches, node.hints, node.clock.wall_ms()).items()
+    site_backlogs = backlogs(node.batches, node.hints, node.clock.wall_ms()).items()
     port = node.transport.port_statistics()
     links = {(link.node, _LANES[link.lane]): link for link in node.transport.statistics()[:LINKS_MAX]}
 
@@ -89,11 +90,11 @@ def _links(node: FullNode) -> MetricTable:
             "Median round trip to the nodes of a site.",
         ),
         "sadik_site_backlog_writes": (
-            by_label("site", {site: one.writes for site, one in owed}),
+            by_label("site", {site: backlog.writes for site, backlog in site_backlogs}),
             "Writes in flight to another site and hints for it, counted once per replica there.",
         ),
         "sadik_site_lag_seconds": (
-            by_label("site", {site: one.lag_ms / 1000 for site, one in owed}),
+            by_label("site", {site: backlog.lag_ms / 1000 for site, backlog in site_backlogs}),
             "Age of the oldest of these writes. A hint may be younger, never older.",
         ),
         "sadik_port_connections_total": (
@@ -318,29 +319,29 @@ def _flights(node: FullNode) -> MetricTable:
 
 
 def _exact(node: FullNode) -> MetricTable:
-    exact = node.exact
-    standings = [summarize_roles(bucket) for bucket in exact.buckets.values()]
+    strong = node.exact
+    role_summaries = [summarize_roles(bucket) for bucket in strong.buckets.values()]
     return {
         "sadik_exact_partitions_owned": (
-            sum(one.owned for one in standings),
+            sum(summary.owned for summary in role_summaries),
             "Partitions of exact buckets whose requests run here.",
         ),
         "sadik_exact_partitions_without_majority": (
-            sum(one.ownerless for one in standings),
+            sum(summary.ownerless for summary in role_summaries),
             "Partitions of exact buckets that this node should hold, and that have no owner with a majority. "
             "Each replica that is up counts them.",
         ),
         "sadik_exact_takeovers_total": (
-            exact.counts.takeovers,
+            strong.counts.takeovers,
             "Partitions of exact buckets that this node has begun to own, also those of a new bucket.",
         ),
         "sadik_exact_salvaged_partitions_total": (
-            exact.counts.salvaged,
+            strong.counts.salvaged,
             "Partitions taken over after most or all replicas had lost data. They may lack acknowledged "
             "writes.",
         ),
         "sadik_exact_failed_elections_total": (
-            exact.counts.failed_elections,
+            strong.counts.failed_elections,
             "Elections in which this node took a ballot, and did not get all of their partitions.",
         ),
     }
@@ -370,19 +371,25 @@ def _garbage_collection(node: FullNode) -> MetricTable:
 def _staleness(node: FullNode) -> MetricTable:
     instruments = node.instruments
     reads = sum(instruments.read_seconds.counts)
-    taken = {
+    latencies = {
         operation: TimeHistogram(REPLICA_SECONDS, instruments.replicas.labels(operation).counts)
         for operation in OPERATIONS
     }
-    has_times = sum(taken["read"].counts) and sum(taken["write"].counts)
-    predictions = predict(taken, node.members.view.layout.width) if has_times else []
+    has_times = sum(latencies["read"].counts) and sum(latencies["write"].counts)
+    predictions = predict(latencies, node.members.view.layout.width) if has_times else []
     return {
         "sadik_staleness_observed": (
             instruments.stale_reads.value / max(1, reads),
             "Share of all reads since the start that missed a write that had begun before.",
         ),
         "sadik_staleness_predicted": (
-            Labelled(("r", "w"), {(str(one.r), str(one.w)): 1 - one.fresh[0] for one in predictions}),
+            Labelled(
+                ("r", "w"),
+                {
+                    (str(prediction.r), str(prediction.w)): 1 - prediction.fresh[0]
+                    for prediction in predictions
+                },
+            ),
             "Share of reads right after a write that would miss it with this R and W, predicted from the "
             "response times of other replicas since the start. Absent until there are any.",
         ),
@@ -391,7 +398,7 @@ def _staleness(node: FullNode) -> MetricTable:
 
 def _last_hour(node: FullNode) -> MetricTable:
     reads, stale, *times = node.instruments.last_hour.growth()
-    ranges = [(one, str(bound)) for one in OPERATIONS for bound in (*REPLICA_SECONDS, "+Inf")]
+    ranges = [(operation, str(bound)) for operation in OPERATIONS for bound in (*REPLICA_SECONDS, "+Inf")]
     return {
         "sadik_last_hour_reads": (reads, "Reads coordinated here in the last hour."),
         "sadik_last_hour_stale_reads": (stale, "Growth of sadik_stale_reads_total in the last hour."),

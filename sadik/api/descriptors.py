@@ -1,8 +1,8 @@
-"""The limit on open files: connections must never leave storage without a descriptor.
+"""Fits the connection limits to the limit on open files, so that storage always has file descriptors.
 
-A flood of connections that uses up the process's descriptors would stop the log too: its next segment could
-not be opened. So the limit is raised as far as the system allows, and where that is not enough for the
-connections configured, fewer are accepted.
+If a flood of connections used up the process's descriptors, the log could not open its next segment. The node
+therefore raises the limit as far as the system allows, and accepts fewer connections if that is not enough
+for the configured number.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ def raise_limit(config: NodeConfig) -> NodeConfig:
 
 
 def fit(config: NodeConfig, descriptors: int) -> NodeConfig:
-    """``config`` with its connection limits cut to fit ``descriptors``. HTTP gets at most an eighth."""
-    room = descriptors - RESERVE
-    if config.resp.connections_max + config.http.connections_max <= room:
+    """Return ``config`` with its connection limits lowered to fit ``descriptors``.
+
+    If they must be lowered, HTTP gets at most an eighth of the available descriptors.
+    """
+    available = descriptors - RESERVE
+    if config.resp.connections_max + config.http.connections_max <= available:
         return config
-    http = max(1, min(config.http.connections_max, room // 8))
-    resp = max(1, min(config.resp.connections_max, room - http))
+    http = max(1, min(config.http.connections_max, available // 8))
+    resp = max(1, min(config.resp.connections_max, available - http))
     log.warning(
         "the system allows %d open files: at most %d Redis and %d HTTP connections", descriptors, resp, http
     )

@@ -40,11 +40,11 @@ def disk_of(config: NodeConfig, files: Files) -> Disk | None:
     return Disk(files.free_bytes(directory), files.disk_bytes(directory))
 
 
-def export_disk(registry: Registry, look: Callable[[], Disk | None]) -> None:
-    """Declare the metrics; a node in memory has no samples of them."""
+def export_disk(registry: Registry, get_disk: Callable[[], Disk | None]) -> None:
+    """Register the disk metrics. A node with the memory engine exports no samples of them."""
 
     def table() -> MetricTable:
-        disk = look()
+        disk = get_disk()
         none = Labelled((), {})
         return {
             "sadik_disk_free_bytes": (

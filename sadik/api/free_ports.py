@@ -9,10 +9,10 @@ from sadik.config import NodeConfig
 
 
 async def try_ports(config: NodeConfig) -> None:
-    """Raise OSError where a port is taken, before a new directory is written.
+    """Raise OSError if one of the configured ports is in use. Runs before a new data directory is written.
 
-    Otherwise the failed start would have founded a cluster there, and the next one, even with a seed node,
-    would go on with it.
+    Otherwise the failed start would already have bootstrapped a new cluster in that directory, and the next
+    start would continue with that cluster even if it were given a seed node.
     """
     for address in (*config.listeners.values(), config.http.probe):
         if address is None or (address is config.resp.cluster and config.resp.cluster_is_optional):

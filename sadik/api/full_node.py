@@ -72,7 +72,8 @@ class FullNode(Node):
         self._add_keyspace()
         self._add_caches()
         self._add_operations()
-        # The reviver writes after a flush, so the other features must have seen the flush.
+        # The reviver writes in response to a flush, so it is registered last: the other features must have
+        # seen the flush first.
         self.add_features(self._reviver)
 
     def replication_of(self, bucket: bytes) -> Replication:
@@ -125,7 +126,7 @@ class FullNode(Node):
 
     def _add_strong_consistency(self) -> None:
         batches, store, limits, storage = self.batches, self.store, self.config.limits, self.config.storage
-        self.exact = exact = ExactService(
+        self.exact = strong = ExactService(
             self.id,
             store=store,
             sync=self.sync,
@@ -138,7 +139,7 @@ class FullNode(Node):
             always_syncs=not storage.exact_without_sync,
         )
         self.exact_records = records = ExactRecords(
-            exact,
+            strong,
             store,
             self.peers,
             self.collections,
@@ -147,35 +148,35 @@ class FullNode(Node):
             self.waking.is_stale,
         )
         self._exact_replication = ExactReplication(
-            exact, records, store, self.collections, limits, self.instruments
+            strong, records, store, self.collections, limits, self.instruments
         )
         answer = batches.take_local_answers
-        fast_path = ExactBatches(exact, store, self.instruments, answer, limits.value_bytes_max)
-        batches.set_protocol(LeaderProtocol(exact, records, fast_path))
-        self.takeover.on_health.subscribe(exact.on_health)
-        self.trees.on_unreadable.subscribe(exact.on_unreadable)
-        self.add_features(exact, self._exact_replication)
+        fast_path = ExactBatches(strong, store, self.instruments, answer, limits.value_bytes_max)
+        batches.set_protocol(LeaderProtocol(strong, records, fast_path))
+        self.takeover.on_health.subscribe(strong.on_health)
+        self.trees.on_unreadable.subscribe(strong.on_unreadable)
+        self.add_features(strong, self._exact_replication)
 
     def _add_events(self) -> None:
         self.settings = ClusterSettings(self)
         self.notices = ChangeNotices(self.id, self.store, self.peers)
         checks = ExpiryChecks(self._quorum_replication, self.batches.deadline_ns)
-        endings = Endings(self.batches, self.routing, self.peers, self.clock, checks)
-        self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, endings)
-        self.add_features(self.notices, checks, endings)
+        key_endings = Endings(self.batches, self.routing, self.peers, self.clock, checks)
+        self.events = KeyEvents(self.settings, self.store, lambda: self.batches.view, key_endings)
+        self.add_features(self.notices, checks, key_endings)
 
     def _add_keyspace(self) -> None:
         batches, store, sync, members, peers = self.batches, self.store, self.sync, self.members, self.peers
-        exact, records, timeout_ms = self.exact, self.exact_records, self._timeout_ms
+        strong, records, timeout_ms = self.exact, self.exact_records, self._timeout_ms
         self.listing = ExactLister(
-            batches, store, exact, peers, lambda: self.exchange.is_complete, timeout_ms
+            batches, store, strong, peers, lambda: self.exchange.is_complete, timeout_ms
         )
         self.keyspace = BucketRequests(
-            batches, store, peers, self.hints, exact, self.listing, members.reports, self.entropy, timeout_ms
+            batches, store, peers, self.hints, strong, self.listing, members.reports, self.entropy, timeout_ms
         )
         self._add_pauses()
         flusher = BucketFlusher(members, store, sync, peers, self.pauses, timeout_ms)
-        participant = ConversionParticipant(lambda: batches.view, store, sync, peers, exact, self.moves_pace)
+        participant = ConversionParticipant(lambda: batches.view, store, sync, peers, strong, self.moves_pace)
         self.conversions: Conversions = Conversions(
             members, store, self.pauses, participant, flusher, records, peers
         )

@@ -1,4 +1,4 @@
-"""Values as HTTP bodies: metadata headers, and the three forms of an answer (one value, multipart, JSON).
+"""Encodes values as HTTP responses (one value, multipart or JSON), and their metadata as headers.
 
 A stored value carries its content type and user metadata as a few bytes (``Value.metadata``), which go to
 disk and to other nodes. The encoding is msgpack ``[content type, {name: value}]``; later versions may only
@@ -38,9 +38,9 @@ METADATA_PREFIX: Final = "X-Sadik-Meta-"
 _TOKEN: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _MEDIA_TYPE: Final = re.compile(rf"{_TOKEN}/{_TOKEN}(?:[ \t]*;[\t\x20-\x7e]*)?\Z")
 _NAME: Final = re.compile(rf"{_TOKEN}\Z")
-# Text that a header can hold: no control characters but the tab, and no half of a surrogate pair (which
-# stands for bytes that are not UTF-8). Checked for requests and again for answers: metadata also comes from
-# disk and other nodes.
+# Text that a header can hold: no control characters except tab, and no lone surrogates (which stand for bytes
+# that are not UTF-8). It is checked in requests and again in responses, because metadata also comes from disk
+# and from other nodes.
 _TEXT: Final = re.compile("[^\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]*\\Z")
 _CONTENT_TYPE_BYTES_MAX: Final = 255
 
@@ -79,10 +79,10 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
         InvalidRequest: A content type or a field that could not be sent back in a header, or a repeated name.
         LimitReached: More than ``METADATA_BYTES_MAX`` once encoded.
     """
-    kind = CONTENT_TYPE_DEFAULT if content_type is None else content_type
-    if len(kind) > _CONTENT_TYPE_BYTES_MAX or not _MEDIA_TYPE.match(kind):
+    media_type = CONTENT_TYPE_DEFAULT if content_type is None else content_type
+    if len(media_type) > _CONTENT_TYPE_BYTES_MAX or not _MEDIA_TYPE.match(media_type):
         raise InvalidRequest(f"Content-Type must be a media type of at most {_CONTENT_TYPE_BYTES_MAX} bytes")
-    found: dict[str, str] = {}
+    by_name: dict[str, str] = {}
     for name, value in fields:
         lower = name.lower()
         if not _NAME.match(lower):
@@ -91,12 +91,12 @@ def encode_metadata(content_type: str | None, fields: Iterable[tuple[str, str]])
             raise InvalidRequest(
                 f"{METADATA_PREFIX}{name[:64]} must be UTF-8 text without control characters"
             )
-        if lower in found:
+        if lower in by_name:
             raise InvalidRequest(f"{METADATA_PREFIX}{name[:64]} is given twice")
-        found[lower] = value
-    if not found and kind == CONTENT_TYPE_DEFAULT:
+        by_name[lower] = value
+    if not by_name and media_type == CONTENT_TYPE_DEFAULT:
         return b""
-    encoded = msgspec.msgpack.encode(Metadata(kind, dict(sorted(found.items()))))
+    encoded = msgspec.msgpack.encode(Metadata(media_type, dict(sorted(by_name.items()))))
     if len(encoded) > METADATA_BYTES_MAX:
         raise LimitReached(f"content type and metadata take {len(encoded)} of {METADATA_BYTES_MAX} bytes")
     return encoded
@@ -114,16 +114,16 @@ def decode_metadata(data: bytes) -> Metadata:
         metadata = _decoder.decode(data)
     except DECODE_ERRORS as error:
         raise CorruptRecord(f"metadata of a stored value cannot be read: {error}") from None
-    fine = _MEDIA_TYPE.match(metadata.content_type) and all(
+    is_valid = _MEDIA_TYPE.match(metadata.content_type) and all(
         _NAME.match(name) and _TEXT.match(value) for name, value in metadata.fields.items()
     )
-    if not fine:
+    if not is_valid:
         raise CorruptRecord("metadata of a stored value cannot be sent in headers")
     return metadata
 
 
 def value_headers(value: versions.Value) -> dict[str, str]:
-    """Headers that describe one value, of an answer or of a part: content type, stamp, expiry, metadata."""
+    """Return the headers of one value or multipart part: content type, timestamp, expiry and metadata."""
     metadata = decode_metadata(value.metadata)
     headers = {"Content-Type": metadata.content_type, STAMP_HEADER: str(stamp_ms(value.stamp))}
     if value.expires_at_ms >= 0:
@@ -134,10 +134,10 @@ def value_headers(value: versions.Value) -> dict[str, str]:
 
 
 def entity_tag(values: Sequence[versions.Value], form: str, context: bytes = b"") -> str:
-    """A strong entity tag, made from the values' dots and the form of the answer.
+    """Return a strong ETag, computed from the values' dots and the form of the response.
 
     Args:
-        context: The context, if the form shows it. It may change while the values stay.
+        context: The causal context, if the body includes it. It can change while the values stay the same.
     """
     dots = b"".join(value.actor.to_bytes(8, "big") + value.stamp.to_bytes(8, "big") for value in values)
     return f'"{hashlib.blake2b(dots + context, digest_size=16, person=form.encode()).hexdigest()}"'
@@ -163,8 +163,8 @@ def siblings_json(values: Sequence[versions.Value], context: bytes) -> bytes:
 def siblings_multipart(values: Sequence[versions.Value]) -> tuple[bytes, str]:
     """A ``multipart/mixed`` body, newest value first, and its boundary. Equal values give equal bytes."""
     headers = [value_headers(value) for value in values]
-    # A boundary must not occur in any part. It follows from the values' dots, whose actors are random, so no
-    # client can put it into a value on purpose; one that is there by chance is skipped.
+    # A boundary must not occur in any part. It is derived from the values' dots, whose actors are random, so
+    # a client cannot put it into a value on purpose. A candidate that occurs by chance is skipped.
     stem = entity_tag(values, "boundary").strip('"')
     boundary = next(
         boundary

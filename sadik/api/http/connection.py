@@ -1,12 +1,16 @@
 """One client's HTTP connection: aiohttp's protocol, with limits on the memory and time a client can take.
 
-aiohttp parses, keeps alive, pipelines with a bound and closes idle connections. Added here: a limit on
-connections, a time and a size for a request's head (a client that trickles headers would otherwise hold its
-connection for ever), a bound on pipelined requests that counts in bytes, and errors of the parser as problem
-documents.
+aiohttp handles parsing, keep-alive, bounded pipelining and idle timeouts. This module adds a connection
+limit, a timeout and a size limit for the request *head* (request line and headers), a smaller pipeline limit
+to bound its memory, and problem documents for parser errors. Without the timeout, a client that trickles
+headers (Slowloris) would hold its connection for ever.
 
-A head is late when bytes have come, no request is being answered, and none has started since. The handler
-tells when a request is being answered, so nothing here depends on how aiohttp parses.
+The head timeout runs from the first byte that arrives while no request is being handled, until the next
+request starts. The handler reports the start and end of each request, so nothing here depends on how aiohttp
+parses.
+
+A refused connection *lingers*: it is half-closed and discards input for a while, so that the client can read
+the error.
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ class ConnectionSet:
     lingering: int = 0
 
     def close_late_heads(self, now_s: float) -> None:
-        """Answer 408 and close where a request's head has been under way for too long."""
+        """Send 408 and close each connection whose request head has been incomplete for too long."""
         oldest = now_s - self.limits.request_timeout_s
         for connection in list(self.open):
             if not connection.active and not connection.refused and 0.0 < connection.head_since_s <= oldest:
@@ -140,7 +144,10 @@ class HttpConnection(web.RequestHandler):
         self._note_close(is_reset=False)
 
     def _note_close(self, *, is_reset: bool) -> None:
-        """Cancel the request of a client that has timed out. One that closes right after sending has not."""
+        """Record that the client has closed the connection, and cancel its request if it had timed out.
+
+        A client that closes right after sending has not timed out, so its request still runs.
+        """
         if self._has_closed or self._socket is None:
             return
         waking, load, self._has_closed = self._connections.waking, self._connections.load, True
@@ -168,7 +175,7 @@ class HttpConnection(web.RequestHandler):
         self._body = EMPTY_PAYLOAD
 
     async def start(self) -> None:
-        """Answer requests until the connection closes, and then drop those that were pipelined behind."""
+        """Handle requests until the connection closes, then drop the pipelined requests that remain."""
         try:
             await super().start()
         finally:
@@ -223,7 +230,7 @@ class HttpConnection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """The answer to a request that aiohttp could not parse; the connection closes after it."""
+        """Build the response to a request that aiohttp could not parse. The connection closes after it."""
         # aiohttp treats an unparsable request as HTTP/1.0, and would name itself as the server.
         request._version = HttpVersion11
         problem = self._refusal(status, exc, message)
