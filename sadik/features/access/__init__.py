@@ -1,1 +1,1 @@
-"""Users, their rights and their quotas."""
+"""Access control: users, their permissions and their quotas."""

@@ -1,10 +1,14 @@
-"""Quotas: how many requests a second a user or a bucket may make in the cluster, and how many bytes it holds.
+"""Cluster-wide quotas on the requests per second and the stored bytes of a user or a bucket.
 
-The client's node counts a request, so a forwarded request counts once. No request waits for another node.
-Once a second each node sends all others its request rates and stored bytes, and computes its share of each
-limit from theirs. ``docs/security.md`` says how exact that is.
+Distributed rate limiting: each node enforces a local share of every rate limit with a token bucket, so no
+request waits for another node. A request is counted only by the node that its client is connected to, so a
+forwarded request counts once. Once per second each node sends all others a ``UsageMessage`` with its demand
+(its request rates, including rejected requests) and its stored bytes. This is called an exchange here, and is
+unrelated to anti-entropy. From these messages each node computes its max-min fair share of each rate limit,
+and the cluster's total of stored bytes. ``docs/security.md`` says how accurate that is.
 
-A client's batch is checked once for all its operations. A client without limits has no ``Allowance``.
+The client interfaces call ``Quotas.allowance`` to get the ``Allowance`` of a user in a bucket, and check a
+client's batch against it once for all its operations. A client without limits has no ``Allowance``.
 """
 
 from __future__ import annotations
@@ -35,15 +39,15 @@ from sadik.node.pace import Pace
 log = logging.getLogger("sadik.quotas")
 
 _VOLATILE_SLACK: Final = 1.25
-"""A cache that is this far above its limit has no key with a time to live left."""
+"""A cache that evicts only keys with a TTL has none of them left if it is this far above its limit."""
 EXCHANGE_S: Final = 1.0
 """The interval between two usage messages to the other nodes."""
 _SHARE_MIN: Final = 0.5
-"""The least share of time for this job. It is high, because limits matter most under load."""
+"""The minimum share of time for the usage exchange. It is high, because limits matter most under load."""
 _REFILL_S: Final = 0.1
 """An exhausted quota refills for this long before requests pass again, because tiny batches are costly."""
 _FORGET_NS: Final = 5_000_000_000
-"""The last request rate of a silent node counts for this long."""
+"""The last reported demand of a node that has stopped reporting expires after this time."""
 _FULL_REPORT_EVERY: Final = 10
 """One in this many messages has all byte counts, because a message with only the changes may be lost."""
 _ROOM_MAX: Final = 1 << 30
@@ -54,7 +58,7 @@ class UsageMessage(Packed, frozen=True):
     """USE: a node's request rates and stored bytes. Keys are ``u`` + user or ``b`` + bucket.
 
     Attributes:
-        wanted: Requests a second, including refused ones. A missing key stands for 0.
+        wanted: The demand in requests per second, including rejected ones. A missing key stands for 0.
         held: Stored bytes, divided by the number of replicas. Most messages have only changed entries.
     """
 
@@ -65,35 +69,36 @@ class UsageMessage(Packed, frozen=True):
 _DECODER: Final = msgspec.msgpack.Decoder(UsageMessage)
 
 
-def fair_share(limit: float, elsewhere: Iterable[float]) -> float:
+def fair_share(limit: float, other_demands: Iterable[float]) -> float:
     """Return this node's max-min fair share of a limit, given the demands of the other nodes.
 
     The share is all that the others leave, and at least an equal part. If all nodes know the same demands,
     they together allow no more than the limit, and all of it if there is enough demand.
     """
-    left, others = limit, sorted(elsewhere)
-    for number, wanted in enumerate(others):
-        equal = left / (len(others) - number + 1)
-        if wanted >= equal:
+    remaining, others = limit, sorted(other_demands)
+    for number, demand in enumerate(others):
+        equal = remaining / (len(others) - number + 1)
+        if demand >= equal:
             return equal
-        left -= wanted
-    return left
+        remaining -= demand
+    return remaining
 
 
 class Quota:
     """The limits of one user or bucket at this node: a token bucket for requests, and a count of bytes.
 
     Attributes:
-        key: Its key in a ``UsageMessage``.
+        key: The quota's key in a ``UsageMessage``.
         what: ``user`` or ``bucket``.
-        requests_max: Requests a second in the cluster, 0 for no limit.
-        bytes_max: Stored bytes in the cluster, 0 for no limit.
-        slack: It is full at this multiple of its limit. A cache of all keys is never full.
-        buckets: Those whose bytes count: all that the user may write, or the bucket itself.
-        share: Requests a second that this node allows.
-        asked: Requests since the last exchange.
-        wanted: The demand in requests a second, as of the last exchange.
-        held: Bytes in the cluster.
+        requests_max: The limit on requests per second in the whole cluster, 0 for no limit.
+        bytes_max: The limit on stored bytes in the whole cluster, 0 for no limit.
+        slack: The quota is full at this multiple of ``bytes_max``. It is infinite for a cache that may evict
+            any key, which is therefore never full.
+        buckets: The buckets whose bytes count: all that the user may write, or the bucket itself.
+        share: The requests per second that this node allows, which is the refill rate of the token bucket.
+        asked: The number of requests at this node since the last usage exchange, including rejected ones.
+        wanted: This node's demand in requests per second, as of the last usage exchange.
+        held: The stored bytes in the whole cluster, as of the last usage exchange.
     """
 
     __slots__ = (
@@ -132,9 +137,9 @@ class Quota:
 
     def left(self, now_ns: int) -> float:
         """Refill the token bucket, and return its tokens; 0 if there are too few for a request."""
-        # A share below one request a second must let one through all the same.
-        most = max(self.share, 1.0)
-        self._tokens = min(self._tokens + (now_ns - self._refilled_ns) / 1e9 * self.share, most)
+        # Even a share below one request per second must be able to save up for one request.
+        capacity = max(self.share, 1.0)
+        self._tokens = min(self._tokens + (now_ns - self._refilled_ns) / 1e9 * self.share, capacity)
         self._refilled_ns = now_ns
         if self._tokens < self._tokens_needed:
             return 0.0
@@ -147,15 +152,18 @@ class Quota:
         return max(self.share * _REFILL_S, 1.0) if self._is_exhausted else 1.0
 
     def take(self, count: int) -> None:
+        """Charge ``count`` requests to the token bucket, whose balance may become negative."""
         self.asked += count
         self._tokens -= count
         self._is_exhausted |= self._tokens < 1.0
 
     def full(self) -> QuotaReached:
+        """Return the error for a write that is rejected because the limit on bytes is reached."""
         text = f"{self.what} '{self.name}' holds {self.held} of {self.bytes_max} bytes; deletes make room"
         return QuotaReached(text)
 
     def throttled(self) -> TooManyRequests:
+        """Return the error for a rate-limited request, with the time after which to retry."""
         # The tokens may have been refilled since the check that failed.
         wait_ms = max(math.ceil((self._tokens_needed - self._tokens) / self.share * 1000), 1)
         text = f"{self.what} '{self.name}' may make {self.requests_max} requests a second"
@@ -186,24 +194,25 @@ class Allowance:
         return any(quota.is_full for quota in self._quotas)
 
     def room(self) -> int:
-        """The number of requests that may pass now."""
+        """Return the number of requests that the token buckets admit now."""
         now_ns = self._clock.monotonic_ns()
         return max(0, int(min((quota.left(now_ns) for quota in self._rated), default=_ROOM_MAX)))
 
     def take(self, count: int = 1, *, grows: bool = False) -> None:
-        """Admit some requests and charge them to the quotas. Raises as ``check``."""
+        """Admit ``count`` requests and charge them to the quotas. Raises the same errors as ``check``."""
         self.check(count, grows=grows)
         self.charge(count)
 
     def check(self, count: int = 1, *, grows: bool = False) -> None:
-        """Admit a group of requests, or refuse all of them.
+        """Admit a group of requests, or reject all of them. This does not charge them.
 
-        The whole group passes if there is room for one request. The excess counts against later requests.
+        The whole group is admitted if there is a token for one request. The excess counts against later
+        requests.
 
         Args:
-            grows: One of them may add to what is stored.
+            grows: At least one of the requests may increase the stored bytes.
         Raises:
-            QuotaReached, TooManyRequests: All of the requests are refused.
+            QuotaReached, TooManyRequests: All of the requests are rejected.
         """
         full = next((quota for quota in self._quotas if quota.is_full), None) if grows else None
         if full is not None:
@@ -218,13 +227,13 @@ class Allowance:
             quota.take(count)
 
     def refuse(self, count: int) -> TooManyRequests:
-        """Count requests for which there is no room, and return their error."""
+        """Record rate-limited requests in the demand and in the metrics, and return their error."""
         for quota in self._rated:
             quota.asked += count
         now_ns = self._clock.monotonic_ns()
-        spent = min(self._rated, key=lambda quota: quota.left(now_ns))
-        self._count(spent, "requests", count)
-        return spent.throttled()
+        exhausted = min(self._rated, key=lambda quota: quota.left(now_ns))
+        self._count(exhausted, "requests", count)
+        return exhausted.throttled()
 
 
 class Quotas:
@@ -246,9 +255,11 @@ class Quotas:
         )
         self._quotas: dict[bytes, Quota] = {}
         self._allowances: dict[tuple[str, bytes], Allowance | None] = {}
-        # The number of the last change of each table that was applied here.
+        # The sequence number of the last change of the user table and of the bucket table that was applied.
         self._users_seen = self._buckets_seen = 0
+        # The demands that each other node last reported, with the time at which they arrived.
         self._wanted: dict[NodeId, tuple[int, dict[bytes, int]]] = {}
+        # The stored bytes of each node, including this one, by quota key.
         self._held: dict[NodeId, dict[bytes, int]] = {}
         self._exchanges = 0
         self._exchanged_ns = node.clock.monotonic_ns()
@@ -268,17 +279,19 @@ class Quotas:
         """Return the quotas of a user in a bucket, or None if there is no limit."""
         if not self._quotas:
             return None
-        place = user, bucket
-        if place not in self._allowances:
+        cache_key = user, bucket
+        if cache_key not in self._allowances:
             if len(self._allowances) >= _ALLOWANCES_MAX:
                 self._allowances.clear()
-            found = [self._quotas.get(key) for key in (b"u" + user.encode(), b"b" + bucket)]
-            own = [quota for quota in found if quota is not None]
-            self._allowances[place] = Allowance(own, self._clock, self._count) if own else None
-        return self._allowances[place]
+            candidates = [self._quotas.get(key) for key in (b"u" + user.encode(), b"b" + bucket)]
+            applicable = [quota for quota in candidates if quota is not None]
+            self._allowances[cache_key] = (
+                Allowance(applicable, self._clock, self._count) if applicable else None
+            )
+        return self._allowances[cache_key]
 
     def use(self, key: bytes) -> dict[str, dict[str, int]]:
-        """The usage of a user or bucket as of the last exchange, for its JSON document."""
+        """Return the usage of a user or bucket as of the last usage exchange, for its JSON document."""
         quota = self._quotas.get(key)
         if quota is None:
             return {}
@@ -290,7 +303,7 @@ class Quotas:
         return {"use": use}
 
     def bucket_use(self, bucket: bytes, user: str) -> dict[str, dict[str, int]]:
-        """The usage of a bucket, with the bytes that are left of the asking user's own quota."""
+        """Return the usage of a bucket, plus the bytes that remain in the quota of the requesting user."""
         document, quota = self.use(b"b" + bucket), self._quotas.get(b"u" + user.encode())
         if quota is not None and quota.bytes_max:
             document.setdefault("use", {})["user_bytes_left"] = max(0, quota.bytes_max - quota.held)
@@ -302,7 +315,7 @@ class Quotas:
         self._node.background.start(BackgroundJob("quotas", self.exchange, EXCHANGE_S, pace))
 
     def exchange(self) -> bool:
-        """Send this node's usage to the others, and compute its new shares. This is the job's step."""
+        """Send this node's usage to the others, and recompute its shares. Runs as a background job."""
         changed = self._apply_limits()
         if self._quotas:
             now_ns = self._clock.monotonic_ns()
@@ -348,6 +361,7 @@ class Quotas:
         return changed
 
     def _set(self, key: bytes, requests_max: int, bytes_max: int) -> bool:
+        """Create, update or remove the quota with this key. Returns True if its limits changed."""
         quota = self._quotas.get(key)
         known = (quota.requests_max, quota.bytes_max) if quota is not None else (0, 0)
         if known == (requests_max, bytes_max):
@@ -362,11 +376,12 @@ class Quotas:
         return True
 
     def _add_buckets(self, quota: Quota, names: Iterable[bytes]) -> None:
+        """Add those of the named buckets that a user may write to the user's quota."""
         user = self._users.user(quota.name)
         if user is not None:
             quota.buckets.update(dict.fromkeys(name for name in names if user.may(Right.WRITE, name)))
 
-    # Use.
+    # Usage.
 
     def _measure(self, seconds: float) -> None:
         """Measure this node's usage since the last exchange, and send it to the other nodes."""
@@ -385,13 +400,13 @@ class Quotas:
                     if name not in bytes_here:
                         bytes_here[name] = self._bytes_of(name)
                 held[key] = sum(map(bytes_here.__getitem__, quota.buckets))
-        told = self._held.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
-        news = {key: count for key, count in held.items() if told.get(key) != count}
+        reported = self._held.get(self._me, {}) if self._exchanges % _FULL_REPORT_EVERY else {}
+        changed = {key: count for key, count in held.items() if reported.get(key) != count}
         self._held[self._me] = held
-        if wanted or news:
-            payload = encode(UsageMessage(wanted, news))
+        if wanted or changed:
+            payload = encode(UsageMessage(wanted, changed))
             for node in sorted(self._node.members.present() - {self._me}):
-                # The message may be lost with its link. A later one makes up for it.
+                # The message is lost if the connection breaks. A later message makes up for it.
                 self._node.peers.send(node, Kind.USE, self._node.peers.next_request(), (payload,))
 
     def _bytes_of(self, name: bytes) -> int:
@@ -403,9 +418,9 @@ class Quotas:
         return stored // max(self._node.members.view.targets(bucket.properties.n, name).n, 1)
 
     def _compute_shares(self) -> bool:
-        """Compute this node's shares; returns True if some quota has become full, or has room again."""
+        """Recompute the rate shares and byte totals. Returns True if any ``is_full`` changed."""
         view, changed = self._node.members.view, False
-        # Leave out new replicas while data moves, because they have only a part of their data.
+        # Leave out new replicas during rebalancing, because they have only a part of their data.
         holders = {view.nodes[number]: number for number in view.holders}
         for node in self._held.keys() - {*holders, self._me}:
             del self._held[node]
@@ -417,24 +432,28 @@ class Quotas:
                 known = [node for node in holders if key in self._held.get(node, ())]
                 quota.held = sum(self._held[node][key] for node in known)
                 if quota.held and len(known) < len(holders):
+                    # Some nodes have not reported yet, so extrapolate from the nodes that have.
                     quota.held = round(quota.held / self._share_on(quota, [holders[node] for node in known]))
                 changed |= quota.is_full != was_full
         return changed
 
     def _share_on(self, quota: Quota, numbers: Sequence[int]) -> float:
-        """Return the largest share of a key's replicas that some nodes hold, or 1 if they hold none.
+        """Return the largest fraction of any key's replicas that is on the nodes ``numbers``; 1 if none.
 
-        An average would overstate the usage of buckets that live on these nodes, and refuse their writes.
+        An average would overstate the usage of buckets that live on these nodes, and reject their writes.
         """
         view, share = self._node.members.view, 0.0
         for properties in {self._node.buckets.get(name).properties for name in quota.buckets}:
             targets = view.targets(properties.n)
             counts = targets.primaries_among(numbers)
-            most = counts[(properties.partition or 0) % len(counts)] if properties.together else counts.max()
-            share = max(share, int(most) / max(1, targets.n))
+            replica_count = (
+                counts[(properties.partition or 0) % len(counts)] if properties.together else counts.max()
+            )
+            share = max(share, int(replica_count) / max(1, targets.n))
         return share or 1.0
 
     def _wanted_elsewhere(self, key: bytes) -> list[int]:
+        """Return the recently reported demands of the other nodes for one quota."""
         since_ns = self._clock.monotonic_ns() - _FORGET_NS
         return [wanted[key] for at_ns, wanted in self._wanted.values() if at_ns > since_ns and key in wanted]
 

@@ -1,4 +1,12 @@
-"""Access levels on buckets, and the rights that commands and HTTP routes require."""
+"""Access levels on buckets, and the permissions that commands and HTTP routes require.
+
+A user is granted a ``Level`` per bucket name or prefix (``users.py``). Each command and route requires a
+``Right``. The node that the client is connected to checks it with ``User.may``, in ``commands/admission.py``
+and ``api/http/application.py``.
+
+A spare bucket is an internal bucket that holds the keys of another bucket during a conversion
+(``features/conversions``). No client may access one.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +34,7 @@ class Right(Enum):
 
     STRANGER = ("be here", Level.NONE, False)
     """Requires nothing, not even a log-in."""
+    # Requires a log-in, but no access to any bucket.
     ANYONE = ("log in", Level.NONE, False)
     READ = ("read", Level.READ, False)
     WRITE = ("write", Level.WRITE, False)
@@ -41,7 +50,7 @@ class Right(Enum):
 
 
 class User:
-    """A snapshot of a user's rights, in a form that is fast to check.
+    """A snapshot of a user's permissions, in a form that is fast to check.
 
     Args:
         grants: Names of buckets, or prefixes that end in ``*``, each with a level.
@@ -57,13 +66,13 @@ class User:
         self._names: dict[bytes, Level] = {}
         self._prefixes: dict[bytes, Level] = {}
         for pattern, level in grants:
-            known = self._prefixes if pattern.endswith(b"*") else self._names
-            part = pattern.removesuffix(b"*")
-            known[part] = max(level, known.get(part, Level.NONE))
+            levels = self._prefixes if pattern.endswith(b"*") else self._names
+            name_or_prefix = pattern.removesuffix(b"*")
+            levels[name_or_prefix] = max(level, levels.get(name_or_prefix, Level.NONE))
         self.everywhere = self._prefixes.get(b"", Level.NONE)
 
     def level(self, bucket: bytes) -> Level:
-        """The level on a bucket. No grant covers a spare bucket, because it has the keys of another one."""
+        """Return the user's level on a bucket. Spare buckets hold another bucket's keys, so get none."""
         if bucket.startswith(SPARE_PREFIX):
             return Level.NONE
         level = max(self.everywhere, self._names.get(bucket, Level.NONE))
@@ -73,11 +82,11 @@ class User:
         return level
 
     def may(self, right: Right, bucket: bytes = b"") -> bool:
-        """Whether the user has a right. ``bucket`` matters only for rights on a single bucket."""
+        """Whether the user has a permission. ``bucket`` is ignored for cluster-wide permissions."""
         return (self.everywhere if right.everywhere else self.level(bucket)) >= right.level
 
     def refusal(self, right: Right, bucket: bytes) -> str:
-        """The error text for a right that the user lacks."""
+        """Return the error message for a permission that the user lacks."""
         what = right.text if right.everywhere else f"{right.text} bucket '{bucket.decode('latin-1')}'"
         return f"user '{self.name}' may not {what}"
 

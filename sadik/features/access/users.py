@@ -1,8 +1,12 @@
-"""Users: names, credentials and grants, in a table that gossip shares.
+"""The user table: names, credentials and permissions, replicated to all nodes by gossip.
 
 Each user is one small value in the engine's system table, with the same encoding as in gossip. Two versions
-of a user merge field by field (``members/metadata.py``). A removed user stays as a tombstone, because nodes
-that were down must learn of the removal.
+of a user merge field by field, using a timestamp per field (``members/metadata.py``). Adding, replacing or
+removing a user sets all fields at once, and begins a new incarnation of the record. A removed user stays as a
+tombstone, because nodes that were down must learn of the removal.
+
+``Account`` is the stored record, and ``User`` (``rights.py``) is the form in which permissions are checked.
+Gossip calls ``UserRegistry.export`` and ``UserRegistry.merge``.
 """
 
 from __future__ import annotations
@@ -25,9 +29,9 @@ from sadik.node.buckets.properties import check_limit
 from sadik.storage.engine import Engine
 
 USERS_MAX: Final = 1 << 14
-"""The most users, including removed ones. All are kept in memory."""
+"""The maximum number of users, including removed ones. All are kept in memory."""
 GRANTS_MAX: Final = 256
-"""The most bucket patterns of one user."""
+"""The maximum number of bucket patterns of one user."""
 NAME: Final = r"[A-Za-z0-9._@+-]{1,64}"
 _PREFIX: Final = b"user:"
 _CREDENTIAL_BYTES_MAX: Final = 256
@@ -54,7 +58,7 @@ class Account(msgspec.Struct, frozen=True, array_like=True):
     bytes_max: int = 0
 
     def user(self) -> User:
-        """Return the rights of this account."""
+        """Return the permissions of this account."""
         grants = ((self.read, Level.READ), (self.write, Level.WRITE), (self.admin, Level.ADMIN))
         return User(self.name, [(pattern, level) for patterns, level in grants for pattern in patterns])
 
@@ -77,7 +81,7 @@ _FIELDS: Final = tuple(name for name in Account.__struct_fields__ if name not in
 
 
 def check_account(account: Account) -> None:
-    """Raise ``InvalidRequest`` naming what is out of range."""
+    """Raise ``InvalidRequest`` if a field of the account is out of range."""
     if not re.fullmatch(NAME, account.name):
         raise InvalidRequest("a user's name is 1 to 64 letters, digits and any of . _ @ + -")
     if account.name == "default":
@@ -139,23 +143,23 @@ class UserRegistry:
 
     def account(self, name: str) -> Account | None:
         """Return a user's record, or None if the user does not exist or was removed."""
-        found = self._accounts.get(name)
-        return None if found is None or found.removed else found
+        account = self._accounts.get(name)
+        return None if account is None or account.removed else account
 
     def knows(self, name: str) -> bool:
         """Whether a user exists, or was removed."""
         return name in self._accounts
 
     def accounts(self) -> list[Account]:
-        """All users, by name."""
-        return [one for _, one in sorted(self._accounts.items()) if not one.removed]
+        """Return all users that have not been removed, sorted by name."""
+        return [account for _, account in sorted(self._accounts.items()) if not account.removed]
 
     def user(self, name: str) -> User | None:
-        """Return a user's present rights, or None if the user does not exist or was removed."""
+        """Return a user's current permissions, or None if the user does not exist or was removed."""
         return self._users.get(name)
 
     def of_token(self, token: bytes) -> User | None:
-        """The user whose ``Account.token`` this is."""
+        """Return the user whose ``Account.token``, the hash of a bearer token, equals ``token``."""
         return self._users.get(self._tokens.get(token, ""))
 
     def overruled(self) -> dict[str, tuple[str, ...]]:
@@ -170,11 +174,11 @@ class UserRegistry:
         """Add, replace or remove a user, and so begin a new incarnation. Returns the engine's ticket.
 
         Args:
-            account: Its stamp is raised above that of the version before.
+            account: The new record. If necessary, its timestamp is raised above that of the previous version.
         Raises:
-            InvalidRequest: Something in it is out of range.
+            InvalidRequest: A field is out of range.
             LimitReached: There are too many users.
-            StorageError: It cannot be recorded.
+            StorageError: The record cannot be stored.
         """
         known = self._accounts.get(account.name)
         if known is not None and account.stamp <= known.stamp:
@@ -190,7 +194,7 @@ class UserRegistry:
         check_account(account)
         return self._store(account, self._timestamps[account.name].with_change(changes, account.stamp))
 
-    # Exchange with other nodes.
+    # Gossip.
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
         """Encode some users, by default all, for ``merge`` on another node."""
@@ -208,7 +212,7 @@ class UserRegistry:
         """Merge the export of another node; True if anything in it was new.
 
         Raises:
-            ProtocolError: Not an export, or more users than there can be; nothing is changed.
+            ProtocolError: The data is not an export, or has too many users. Nothing is changed.
             StorageError: The engine refused a user. Earlier users stay merged, and the call may be repeated.
         """
         records = _decode_records(data)
@@ -225,14 +229,15 @@ class UserRegistry:
 
     def _merged(self, record: _AccountRecord) -> tuple[Account, FieldTimestamps]:
         """Merge another node's record with the local one."""
-        theirs = record.account(), record.field_timestamps()
+        remote = record.account(), record.field_timestamps()
         if record.name not in self._accounts:
-            return theirs
-        ours = self._accounts[record.name], self._timestamps[record.name]
+            return remote
+        local = self._accounts[record.name], self._timestamps[record.name]
+        # An older version has sent no field timestamps, so the newer whole record wins.
         if record.timestamps is None:
-            return theirs if _rank(theirs[0]) > _rank(ours[0]) else ours
+            return remote if _rank(remote[0]) > _rank(local[0]) else local
         timestamp, timestamps, values = merge_versions(
-            _version_of(*ours), _version_of(*theirs), _limit_grants
+            _version_of(*local), _version_of(*remote), _limit_grants
         )
         return Account(record.name, timestamp, **values), timestamps
 
@@ -245,6 +250,7 @@ class UserRegistry:
         return ticket
 
     def _keep(self, account: Account) -> None:
+        """Put a record into the in-memory lookup tables and into the summary that gossip compares."""
         name, known = account.name, self._accounts.get(account.name)
         if known is not None and known.token:
             self._tokens.pop(known.token, None)
@@ -260,12 +266,13 @@ class UserRegistry:
 
 
 def _row(account: Account) -> tuple[object, ...]:
-    """The fields that all versions compare by digest. Unset limits are left out, as earlier versions do."""
+    """Return the fields that gossip compares by digest. Older versions omit unset limits, too."""
     row = astuple(account)
     return row if any(row[-len(_LIMITS) :]) else row[: -len(_LIMITS)]
 
 
 def _rank(account: Account) -> tuple[int, bytes]:
+    """Return the sort key of a version of a user: its timestamp, then its encoding to break ties."""
     return account.stamp, msgspec.msgpack.encode(_row(account))
 
 

@@ -1,10 +1,12 @@
-"""The node's files as of one moment, for a program that copies them.
+"""Checkpoints: point-in-time snapshots of a node's files, which ``sadik backup`` copies.
 
-A node has two logs, its data and its hints. The program asks for a checkpoint of each, copies the files, and
-releases the checkpoint. The node releases it by itself if the program disappears or the disk fills, because a
-checkpoint keeps compaction from freeing space.
+A node has two logs, called parts here: its data and its hints. For each, the backup program creates a
+checkpoint (``begin``), downloads its files (``read``), and releases it (``release``). These requests arrive
+through ``relay.py``. A checkpoint pins its files, so compaction cannot free their space. The node therefore
+releases it by itself if its lease expires or the disk fills up.
 
-An engine other than the log is first copied into a log (``copies.py``).
+The contents of an engine other than the log are first copied into a temporary log (``copies.py``). Such a
+checkpoint is pending until the copy is complete (``wait``).
 """
 
 from __future__ import annotations
@@ -39,11 +41,11 @@ from sadik.storage.manifest import MANIFEST_FILE, Manifest
 from sadik.storage.service import SyncService
 
 PIECE_BYTES: Final = 1 << 20
-"""The bytes of a file in one reply. Reading them hardly delays clients."""
+"""The maximum number of bytes of a file in one reply. Reading this much hardly delays clients."""
 LEASE_S: Final = 600.0
 """A checkpoint is released after this time without a request for it."""
 DISK_IS_FULL: Final = "the node's disk is nearly full"
-"""The reason for a lost checkpoint by which ``sadik backup`` knows that a new one would not help."""
+"""The reason given for an early release. It tells ``sadik backup`` that a retry would not help."""
 _CHECK_S: Final = 5.0
 _POLL_S: Final = 0.005
 _WAIT_S: Final = 1.0
@@ -58,7 +60,17 @@ class NodeLog(NamedTuple):
 
 @dataclass(slots=True)
 class _PinnedCheckpoint:
-    """A checkpoint that is being copied. ``lost`` is the reason if the node has released it early."""
+    """A checkpoint that a backup is downloading.
+
+    Attributes:
+        part: The name of the log's directory.
+        path: The directory to which all file names are relative.
+        conversions: The value of ``WritePauses.mark`` when the checkpoint began.
+        contents: The small files, by name. It is empty while the checkpoint is pending.
+        files: The files that the backup must download with ``read``, by name.
+        used_ns: The time of the last request, from which the lease runs.
+        lost: The reason, if the node has released the checkpoint early.
+    """
 
     checkpoint: Checkpoint | copies.EngineCopy
     part: str
@@ -120,12 +132,12 @@ class Checkpoints:
     async def begin(self, part: str) -> dict[str, Any]:
         """Make a checkpoint of a log, and return the document that lists its files.
 
-        ``contents`` are small files, in base64, and ``files`` the others; names are relative to ``path``.
-        With ``pending`` there are no files yet, and ``wait`` names them later.
+        In the document, ``contents`` has the small files in base64, and ``files`` lists the others. Names are
+        relative to ``path``. If ``pending`` is set there are no files yet, and ``wait`` lists them later.
 
         Raises:
             InvalidRequest: There is no such log, or its engine cannot be copied.
-            StorageError: It cannot be synced, or read.
+            StorageError: The log cannot be synced or read.
         """
         if part not in self._parts:
             raise InvalidRequest(f"a node has {' and '.join(self._parts)}, and no {part[:64]!r}")
@@ -169,17 +181,18 @@ class Checkpoints:
             await asyncio.wait([copy.done], timeout=_WAIT_S)
             self._find(checkpoint)
             if copy.done.done():
-                if isinstance(made := copy.done.result(), str):
-                    raise StorageError(f"node {self._identity.node_id} cannot be backed up: {made}")
+                if isinstance(result := copy.done.result(), str):
+                    raise StorageError(f"node {self._identity.node_id} cannot be backed up: {result}")
                 # The copy is a data directory of the log engine.
                 record = msgspec.structs.replace(self._identity, engine="log", is_copied=False)
                 try:
-                    self._list_files(pinned, *made, {BIRTH: encode_identity(record)})
+                    self._list_files(pinned, *result, {BIRTH: encode_identity(record)})
                 except OSError as error:
                     raise StorageError(f"this node's files cannot be read: {error}") from error
         return pinned.document(checkpoint)
 
     async def _hold_log(self, part: str, engine: LogEngine, sync: SyncService) -> _PinnedCheckpoint:
+        """Create a checkpoint of a log engine, wait until it is durable, and list its files."""
         checkpoint = engine.checkpoint()
         pinned = _PinnedCheckpoint(checkpoint, part, self._directory)
         try:
@@ -202,11 +215,11 @@ class Checkpoints:
         pinned: _PinnedCheckpoint,
         manifest: Manifest,
         files: list[CheckpointFile],
-        more: Mapping[str, bytes],
+        extra_contents: Mapping[str, bytes],
     ) -> None:
         """List the files of a checkpoint, and read the small ones. Raises OSError."""
         part = pinned.part
-        contents = {f"{part}/{MANIFEST_FILE}": manifest.file(), **more}
+        contents = {f"{part}/{MANIFEST_FILE}": manifest.file(), **extra_contents}
         for name in (BIRTH, f"{part}/{BIRTH}", f"{part}/{FORMAT_FILE}"):
             if self._files.exists(f"{pinned.path}/{name}"):
                 contents[name] = self._read_file(f"{pinned.path}/{name}")
@@ -214,10 +227,10 @@ class Checkpoints:
         pinned.files = {f"{part}/{file.name}": file for file in files}
 
     async def read(self, checkpoint: str, name: str, offset: int) -> bytes:
-        """The next piece of a file, empty at its end.
+        """Return up to ``PIECE_BYTES`` of a file from ``offset``; empty at the end of the file.
 
         Raises:
-            InvalidRequest: It has no such file.
+            InvalidRequest: The checkpoint has no such file.
             Unavailable: The checkpoint has been released.
             StorageError: The file cannot be read.
         """
@@ -227,7 +240,7 @@ class Checkpoints:
         began_ns = pinned.used_ns = self._clock.monotonic_ns()
         file = self._files.open(pinned.files[name].path)
         try:
-            # Not on the event loop: the file may have to come from the disk.
+            # Read in a worker thread, because the file may not be in the page cache.
             piece = await computed(self._worker.compute, lambda: file.read_at(PIECE_BYTES, offset))
         except OSError as error:
             raise StorageError(f"{file.path} cannot be read: {error}") from error
@@ -252,8 +265,8 @@ class Checkpoints:
     def _find(self, name: str) -> _PinnedCheckpoint:
         pinned = self._pinned.get(name)
         if pinned is None or pinned.lost:
-            why = pinned.lost if pinned is not None else "it is not known here"
-            raise Unavailable(f"the checkpoint cannot be copied any more: {why}")
+            reason = pinned.lost if pinned is not None else "it is not known here"
+            raise Unavailable(f"the checkpoint cannot be copied any more: {reason}")
         return pinned
 
     def _read_file(self, path: str) -> bytes:
@@ -282,9 +295,11 @@ class Checkpoints:
         """Whether the disk is so full that the engines will soon refuse writes."""
         writers = [
             *(part.engine for part in self._parts.values()),
-            *(it.checkpoint for it in self._pinned.values()),
+            *(pinned.checkpoint for pinned in self._pinned.values()),
         ]
-        reserves = [one.reserve_bytes for one in writers if isinstance(one, LogEngine | copies.EngineCopy)]
+        reserves = [
+            writer.reserve_bytes for writer in writers if isinstance(writer, LogEngine | copies.EngineCopy)
+        ]
         try:
             return self._files.free_bytes(self._directory) < 2 * max(reserves, default=0)
         except OSError:

@@ -1,11 +1,12 @@
-"""Restores the users and the cluster settings of a backup, without changing any that the cluster has.
+"""Restores the users and the cluster settings of a backup, without overwriting existing ones.
 
-A cluster that has users of its own gets no further ones unless the operator asks, because they would gain
-access to its data. Users that equal the backup's do not count as its own, so an interrupted restore can
-continue.
+If the cluster has users of its own, the backup's users are added only if the operator asks for it, because
+they would gain access to the cluster's data. Users that equal the backup's do not count as the cluster's own,
+so an interrupted restore can continue.
 
-Restored records get the timestamp 0, so any change that this node has not heard of yet wins over them. The
-backup's tombstones are restored, too, so an older backup cannot bring their users back later.
+Restored records get the timestamp 0, so any change that gossip has not brought to this node yet wins over
+them. The backup's tombstones of removed users are restored, too, so an older backup cannot bring those users
+back later.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class RestoredConfig(TypedDict):
     Attributes:
         users_kept: Users whose credentials, permissions or limits differ here, or removed in the backup.
         users_removed: Users that were removed here, and stay removed.
-        users_left_out: Users that the cluster lacks and has not got, because of the ``obstacle``.
+        users_left_out: Users that the cluster lacks, and that were not added because of ``obstacle``.
         settings_kept: Settings that have another value here.
     """
 
@@ -66,23 +67,27 @@ class ConfigRestorer:
             LimitReached, StorageError: Not all records could be stored. The call may be repeated.
         """
         try:
-            saved = {one.name: replace(one, stamp=0) for one in decode_accounts(users)}
+            backed_up = {account.name: replace(account, stamp=0) for account in decode_accounts(users)}
             values = {name: value for name, (_, value) in decode_settings(settings).items()}
         except ProtocolError as error:
             raise InvalidRequest(str(error)) from None
         await self._members.gossip_with_all()
-        own = [one.name for one in self._users.accounts() if replace(one, stamp=0) != saved.get(one.name)]
-        unknown = [one for one in saved.values() if not self._users.knows(one.name)]
-        known = [name for name in _live(saved.values()) if self._users.knows(name)]
+        own_users = [
+            account.name
+            for account in self._users.accounts()
+            if replace(account, stamp=0) != backed_up.get(account.name)
+        ]
+        unknown = [account for account in backed_up.values() if not self._users.knows(account.name)]
+        known = [name for name in _live(backed_up.values()) if self._users.knows(name)]
         removed = [name for name in known if self._users.account(name) is None]
-        obstacle = self._obstacle(adds_users, has_own=bool(own))
+        obstacle = self._obstacle(adds_users, has_own=bool(own_users))
         if unknown and not obstacle:
             await self._sync.secure(max(map(self._users.put, unknown)))
         settings_added = await self._settings.add_missing(values)
         await self._members.gossip_with_all()
         return RestoredConfig(
             users_added=[] if obstacle else _live(unknown),
-            users_kept=[name for name in own if name in saved],
+            users_kept=[name for name in own_users if name in backed_up],
             users_removed=removed,
             users_left_out=_live(unknown) if obstacle else [],
             obstacle=obstacle,
@@ -91,6 +96,7 @@ class ConfigRestorer:
         )
 
     def _obstacle(self, adds_users: bool | None, *, has_own: bool) -> Obstacle:
+        """Return the reason why no users may be added, or an empty string if they may."""
         if adds_users is False:
             return "declined"
         if not self._has_secret:
@@ -99,4 +105,5 @@ class ConfigRestorer:
 
 
 def _live(accounts: Iterable[Account]) -> list[str]:
-    return [one.name for one in accounts if not one.removed]
+    """Return the names of the accounts that are not tombstones."""
+    return [account.name for account in accounts if not account.removed]

@@ -1,4 +1,8 @@
-"""The checkpoint of an engine other than the log: a copy in the log's format, in a directory of its own."""
+"""Checkpoints of engines other than the log engine.
+
+Such an engine has no segment files to pin, so ``checkpoints.py`` has its records copied into a temporary log
+in a directory of its own (``storage/log_copy.py``). The backup then downloads that log's files.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +28,14 @@ DIRECTORY: Final = "CHECKPOINTS"
 
 
 class EngineCopy:
-    """Copies an engine in the background, as of now, and keeps the copy until ``release``.
+    """Copies a point-in-time view of an engine in the background, and keeps it until ``release``.
 
     Args:
-        directory: A new directory. The log lies in its subdirectory ``part``.
+        directory: A new directory. The log is created in its subdirectory ``part``.
 
     Attributes:
-        done: Gets the manifest and the files of the log, or the reason why there are none.
-        reserve_bytes: The room that the copy leaves on the disk.
+        done: Resolves to the manifest and the files of the log, or to an error message.
+        reserve_bytes: The disk space that the copy leaves free.
     Raises:
         StorageError: The copy cannot begin.
     """
@@ -66,7 +70,7 @@ class EngineCopy:
         self._task = loop.create_task(self._run(), name="copy for a backup")
 
     def release(self) -> None:
-        """End the copying, and delete the copy soon. A second call does nothing."""
+        """Stop copying, and delete the copy in the background. A second call does nothing."""
         self._copy.detach()
         self._released.set()
 

@@ -1,6 +1,8 @@
-"""Finds the keys that clients can read among the records of a restore, which reports their number.
+"""Finds the live keys among the records of a restore, so that ``restoring.py`` can count them.
 
-The other records are elements, tombstones, expired keys, and the heads of collections that have become empty.
+A key is live if clients can read it. The other records are elements, tombstones, expired keys, and the heads
+of collections that have become empty. A collection is stored as one head record plus one record per element,
+and is live if at least one element is.
 """
 
 from __future__ import annotations
@@ -15,19 +17,21 @@ from sadik.kernels import typed, versions
 from sadik.node.data.items import has_value, key_bytes
 
 
-def live_keys(batch: columns.Batch, numbers: Iterable[int], now_ms: int) -> Iterator[int]:
-    """The live keys among some records of a packet that is in the order of digests.
+def live_keys(batch: columns.Batch, indexes: Iterable[int], now_ms: int) -> Iterator[int]:
+    """Yield those of ``indexes`` whose records are live keys. The batch is sorted by digest.
 
-    A collection at either end of the packet counts as live, because its elements may be in the next packet.
+    A collection at either end of the batch counts as live, because its elements may be in the adjacent
+    packet.
     """
+    # The heads of collections, by the prefix that the names of their elements share.
     heads: dict[bytes, tuple[int, typed.View]] = {}
     elements: list[tuple[bytes, int]] = []
-    for i in numbers:
+    for i in indexes:
         name, stored = batch.name(i), batch.payload(i)
         if key_bytes(name) < len(name):
             elements.append((name, i))
             continue
-        # The replicas refuse an invalid version set.
+        # Skip an invalid version set, because the replicas will reject it.
         try:
             view = None if versions.is_lasting_value(stored, 0) else typed.look(stored, 0, now_ms)
         except CorruptRecord:
@@ -46,7 +50,7 @@ def live_keys(batch: columns.Batch, numbers: Iterable[int], now_ms: int) -> Iter
 
 
 def completes_live_key(piece: Piece, now_ms: int) -> bool:
-    """Whether a piece of a strongly consistent bucket is the last or only one of a live key."""
+    """Whether a piece is the last or only piece of a live key in a strongly consistent bucket."""
     stored = piece.key[2]
     if not (view := typed.look(stored, 0, now_ms)).kind:
         return has_value(view)
@@ -54,5 +58,5 @@ def completes_live_key(piece: Piece, now_ms: int) -> bool:
     return is_last and any(_is_live_element(element, view, now_ms) for _, _, element in piece.elements)
 
 
-def _is_live_element(stored: bytes, key: typed.View, now_ms: int) -> bool:
-    return has_value(typed.look(stored, key.bottom, now_ms, True))
+def _is_live_element(stored: bytes, head: typed.View, now_ms: int) -> bool:
+    return has_value(typed.look(stored, head.bottom, now_ms, True))

@@ -1,6 +1,8 @@
-"""Counts the keys of a backup that the cluster has changed or deleted since.
+"""Counts the keys of a backup that the cluster has changed or deleted since the backup.
 
-A restore reports them, and the reply to a merge does not tell whether the merged version has won.
+A restore (``restoring.py``) reports this number. A replica's reply to a merge does not tell whether the
+merged version has won, so the restoring node then sends the keys' timestamps to the replicas in a NEWER
+request. Each replica replies with the number of keys for which it stores a greater timestamp.
 """
 
 from __future__ import annotations
@@ -33,19 +35,19 @@ class BackedUpKeys(Packed, frozen=True):
 
 
 class NewerKeys:
-    """Asks replicas for their counts, and answers for this one."""
+    """Sends NEWER requests to replicas, and answers those for the local replica."""
 
     def __init__(self, store: Store, peers: Peers) -> None:
         self._store = store
         self._endpoint = Endpoint(peers, Kind.NEWER, BackedUpKeys, int, self._answer, timeout_ms=_TIMEOUT_MS)
 
     async def count(self, shares: Mapping[NodeId, BackedUpKeys]) -> int:
-        """The number of keys that have a later version. A replica that fails, or is too old, counts none."""
+        """Return how many keys have a newer version. A failed or older-version replica counts as 0."""
         return sum(replies_in(await self._endpoint.ask_each(shares, lane=BULK)).values())
 
     def _answer(self, sender: NodeId, keys: BackedUpKeys) -> int:
         digests, stamps = split_digests(keys.digests), list[int]()
         while len(stamps) < len(digests):
-            found = self._store.sets(digests[len(stamps) :], _READ_BYTES)
-            stamps += [versions.stamp_max(stored) if stored else 0 for stored in found]
+            version_sets = self._store.sets(digests[len(stamps) :], _READ_BYTES)
+            stamps += [versions.stamp_max(stored) if stored else 0 for stored in version_sets]
         return sum(map(int.__gt__, stamps, keys.stamps))

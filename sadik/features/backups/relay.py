@@ -1,8 +1,9 @@
-"""Runs the steps of a backup or a restore on any member, over the links between nodes.
+"""Relays the steps of a backup or a restore to any member, over the internode connections.
 
 An operator's machine may reach only one address of the cluster, such as a load balancer or a forwarded port.
-Each request then names the process that it is meant for, and whichever node receives it passes it on. The
-relay takes names of members and never addresses, so it cannot be used as a proxy.
+Each HTTP request then names the process that it is meant for, and whichever node receives it forwards the
+step in a BACKUP request. The relay accepts names of members and never addresses, so it cannot be used as a
+proxy.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from sadik.features.backups.restoring import RestoreService
 from sadik.ids import NodeId
 
 _TIMEOUT_MS: Final = 110_000
-"""A checkpoint waits for the disk. ``sadik backup`` waits a little longer."""
+"""Long, because a checkpoint waits for fsync. The timeout of ``sadik backup`` is a little longer."""
 
 
 class MakeCheckpoint(Packed, frozen=True, tag=0):
@@ -67,10 +68,10 @@ class BackupRequest(Packed, frozen=True):
 
 
 class BackupRelay:
-    """Passes steps to other members, and runs those for this process.
+    """Forwards steps to other members, and runs the steps that are meant for this process.
 
     Args:
-        members: Gives the names of all processes of the cluster.
+        members: Returns the names of all processes of the cluster.
     """
 
     def __init__(
@@ -82,7 +83,7 @@ class BackupRelay:
     ) -> None:
         self._me, self._members = peers.node, members
         self._checkpoints, self._restoring = checkpoints, restoring
-        # The beginning of a restore asks all other nodes.
+        # Allow two round trips, because the receiver of ``BeginRestore`` queries all other nodes.
         self._endpoint = Endpoint(
             peers, Kind.BACKUP, BackupRequest, bytes, self._answer, timeout_ms=_TIMEOUT_MS, round_trips=2
         )
@@ -91,8 +92,8 @@ class BackupRelay:
         """Run a step on a process, or on this one if the name is empty. Returns JSON, or a piece of a file.
 
         Raises:
-            InvalidRequest: The process is no member, or has an older version.
-            Unavailable: There is no link to the process.
+            InvalidRequest: The process is not a member, or runs an older version.
+            Unavailable: There is no connection to the process.
             SadikError: The error of the step.
         """
         if process in ("", self._me):

@@ -1,12 +1,17 @@
-"""Takes version sets from a backup, and merges them on all replicas of their keys.
+"""Restores keys: receives version sets from a backup, and merges them into their replicas.
 
-The keys are placed anew: this cluster may have other nodes, another layout, another hash and other buckets'
-properties than the one that was backed up. Merging is idempotent, so a restore may be repeated. Old records
-of this cluster's own backups stay out, because their deletes may be forgotten. So do records from before a
-flush: nobody could read them, but the engine would count them.
+The operator's program calls ``begin`` once and then sends packets of version sets to one node. That node
+rehashes and routes each key, because this cluster may have other nodes, another layout, another hash function
+and other bucket properties than the one that was backed up. It sends each live replica its records in a
+REPAIRS message. Merging is idempotent, so a restore may be repeated.
 
-The keys of an exact bucket go to the owners of their partitions instead (``consistent/restoring.py``). Each
-packet must have the form that its bucket has here.
+Two kinds of records are skipped. Outdated records are those of this cluster's own backups that are so old
+that a tombstone which superseded them may have been purged. Hidden records were written before their bucket's
+last flush: no client could read them, but the engine would count them.
+
+The keys of a strongly consistent bucket go to the leaders of their partitions instead
+(``consistent/restoring.py``). The record format of a packet must match the consistency mode that its bucket
+has in this cluster.
 """
 
 from __future__ import annotations
@@ -45,13 +50,13 @@ from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 
 ByBucket = dict[bytes, list[int]]
-"""By bucket, the numbers of its records in a batch."""
+"""The indexes of a batch's records, grouped by bucket name."""
 
 REASONS_KEPT: Final = 8
 _RESTORED: Final = b"restored:"
-"""In the system table, before the digest of the id of a cluster whose backup was restored here."""
+"""The prefix of the system table entries that name, by digest, the clusters restored here."""
 _AT_ONCE: Final = 8
-"""The number of exact partitions that are restored concurrently."""
+"""The number of strongly consistent partitions that are restored concurrently."""
 _REFUSALS: Final = {
     replica.INVALID: "takes it for no version set",
     replica.LIMIT: "has too many values of it",
@@ -62,11 +67,11 @@ _REFUSALS: Final = {
 
 
 class RestoreService:
-    """Merges version sets from a backup, for the node that the operator talks to.
+    """Runs a restore on the node that the operator's program is connected to.
 
     Args:
         me: This node.
-        view: Gives the layout and who is up.
+        view: Returns the current layout and the set of live nodes.
         writing: ``WritePauses.writing``.
     """
 
@@ -98,11 +103,12 @@ class RestoreService:
         self._cluster_id = cluster_id
 
     async def begin(self, cluster_id: str, made_ms: int) -> dict[str, Any]:
-        """Note that a restore begins. Raises ``StorageError``.
+        """Record that a restore begins. Raises ``StorageError``.
 
         Returns:
-            The result of ``merge`` for no records, with ``warnings`` of deletes that the restore may undo.
-            It ``is_first`` if this cluster has never had data of that cluster, so it has deleted none.
+            The result of ``merge`` for no records, plus ``warnings`` about deletes that the restore may undo.
+            ``is_first`` is true if this cluster has never had data of the backup's cluster, and so cannot
+            have deleted any of it.
         """
         warnings, engine = [], self._store.engine
         name = _RESTORED + digest.digest(cluster_id.encode(errors="replace")).hex().encode()
@@ -122,16 +128,16 @@ class RestoreService:
         return _document(0, live=0, refused=0, reasons=[]) | {"warnings": warnings, "is_first": is_first}
 
     async def merge(self, packet: bytes, cluster_id: str = "", made_ms: int = 0) -> dict[str, Any]:
-        """Merge a packet of version sets (``packets``) where they belong.
+        """Merge a packet of version sets (``packets``) into the replicas of their keys.
 
         Args:
             cluster_id, made_ms: The cluster and the time of the backup.
         Returns:
             The document ``Restored`` (``api/http/documents.py``).
         Raises:
-            InvalidRequest: This is no such packet.
+            InvalidRequest: The data is not a packet of version sets.
             Unavailable: Too few replicas can be reached. The call may be repeated.
-            StorageError: This node's engine refuses.
+            StorageError: This node's engine rejects the write.
         """
         await self._pace.rest()
         began_ns = self._store.clock.monotonic_ns()
@@ -140,26 +146,29 @@ class RestoreService:
         with self._writing(buckets):
             is_outdated = await self._proofs.outdated_since(made_ms)
             began_ns = self._store.clock.monotonic_ns() - decoding_ns
-            wanted = {name: self._after_flush(batch, name, some) for name, some in buckets.items()}
+            wanted = {name: self._after_flush(batch, name, indexes) for name, indexes in buckets.items()}
             left_out: dict[str, Any] = {"hidden": batch.count - _count(wanted)}
-            if flushed := [name for name, some in wanted.items() if len(some) < len(buckets[name])]:
+            if flushed := [name for name, indexes in wanted.items() if len(indexes) < len(buckets[name])]:
                 left_out["flushed"] = [name.decode(errors="replace") for name in flushed[:REASONS_KEPT]]
             if cluster_id == self._cluster_id:
                 wanted = {
-                    name: [i for i in some if not is_outdated(_item(batch, i))]
-                    for name, some in wanted.items()
+                    name: [i for i in indexes if not is_outdated(_item(batch, i))]
+                    for name, indexes in wanted.items()
                 }
                 left_out["outdated"] = batch.count - left_out["hidden"] - _count(wanted)
             return await self._merge(batch, wanted, began_ns, len(packet)) | left_out
 
-    def _after_flush(self, batch: columns.Batch, name: bytes, numbers: list[int]) -> list[int]:
-        """The records of a bucket that its last flush does not hide."""
-        floor = self._store.buckets.get(name).floor
-        return [i for i in numbers if not _is_flushed(batch.payload(i), floor)] if floor else numbers
+    def _after_flush(self, batch: columns.Batch, name: bytes, indexes: list[int]) -> list[int]:
+        """Return the indexes of those records of a bucket that its last flush does not hide."""
+        flushed_at = self._store.buckets.get(name).floor
+        return (
+            [i for i in indexes if not _is_flushed(batch.payload(i), flushed_at)] if flushed_at else indexes
+        )
 
     async def _merge(
         self, batch: columns.Batch, buckets: ByBucket, began_ns: int, size: int
     ) -> dict[str, Any]:
+        """Send the selected records to their replicas, and return the counts for the report."""
         mismatched, live, now_ms = 0, set[int](), self._store.clock.wall_ms()
         reasons: list[str] = []
         shares: dict[NodeId, array[int]] = {}
@@ -173,12 +182,12 @@ class RestoreService:
                 shares.setdefault(node, array("i")).frombytes(index.tobytes())
             live.update(live_keys(batch, numbers, now_ms))
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
-        stored = [
+        merges = [
             self._save(node, packets.pass_sets(batch, index, EXCHANGE)) for node, index in shares.items()
         ]
         refused: dict[bytes, str] = {}
-        for (node, sent), statuses in zip(shares.items(), await wait_all(stored), strict=True):
-            # One status stands for all sets of a packet that the node cannot read.
+        for (node, sent), statuses in zip(shares.items(), await wait_all(merges), strict=True):
+            # A node that cannot decode a packet returns one status, which applies to all its version sets.
             for i, status in zip(sent, cycle(statuses)) if max(statuses, default=0) > replica.KNOWN else ():
                 if status > replica.KNOWN:
                     live.discard(i)
@@ -194,16 +203,16 @@ class RestoreService:
         self, batch: columns.Batch, live: set[int], shares: dict[NodeId, array[int]]
     ) -> int:
         """Ask one replica of each key whether it has a later version. This node is preferred."""
-        asked, left = {}, live.copy()
+        requests, unassigned = {}, live.copy()
         for node in sorted(shares, key=self._me.__ne__):
-            if numbers := sorted(left.intersection(shares[node])):
-                left.difference_update(numbers)
+            if numbers := sorted(unassigned.intersection(shares[node])):
+                unassigned.difference_update(numbers)
                 stamps = [versions.stamp_max(batch.payload(i)) for i in numbers]
-                asked[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
-        return await self._newer.count(asked)
+                requests[node] = BackedUpKeys(b"".join(map(batch.digest, numbers)), stamps)
+        return await self._newer.count(requests)
 
     async def _save(self, node: NodeId, packet: bytes) -> bytes:
-        """Have a replica merge a page. Returns the status of each set, or none if it has taken all."""
+        """Merge a packet on one replica. Returns a status per version set, or none if all succeeded."""
         if node != self._me:
             return await self._peers.call(
                 node, Kind.REPAIRS, packet, timeout_ms=TIMEOUT_MS["exchange"], lane=BULK
@@ -215,10 +224,11 @@ class RestoreService:
         return bytes(batch.status)
 
     async def write_exact(self, packet: bytes) -> dict[str, Any]:
-        """Have the owners write a packet of exact buckets (``backup/exact_copies.py``).
+        """Have the leaders write a packet of strongly consistent keys (``backup/exact_copies.py``).
 
         Returns:
-            The same as ``merge``, and how many keys are ``kept`` with another value than that of the backup.
+            The same as ``merge``, plus ``kept``: the number of keys that keep a value other than the
+            backup's.
         Raises:
             InvalidRequest, Unavailable, StorageError: As ``merge``.
         """
@@ -245,15 +255,18 @@ class RestoreService:
                 shares.setdefault((name, view.partition_of(piece.key[0])), []).append(piece)
                 live += completes_live_key(piece, now_ms)
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, size)
-        places = list(shares)
-        for first in range(0, len(places), _AT_ONCE):
-            asked = [self._exact.restore(*place, shares[place]) for place in places[first : first + _AT_ONCE]]
-            kept += sum(await wait_all(asked))
+        partitions = list(shares)
+        for first in range(0, len(partitions), _AT_ONCE):
+            restores = [
+                self._exact.restore(*partition, shares[partition])
+                for partition in partitions[first : first + _AT_ONCE]
+            ]
+            kept += sum(await wait_all(restores))
         document = _document(batch.count, live=max(0, live - kept), refused=refused, reasons=reasons)
         return document | {"kept": kept}
 
     def _decode(self, packet: bytes) -> tuple[columns.Batch, ByBucket]:
-        """The records of each bucket, with the digests that this cluster's hash, tags and slots give them."""
+        """Decode a packet, recompute its digests as this cluster does, and group it by bucket."""
         try:
             batch, _, _, _ = packets.decode_sets([packet])
             spans = batch.buckets()
@@ -268,7 +281,7 @@ class RestoreService:
     def _shares(
         self, batch: columns.Batch, numbers: NDArray[np.int32], bucket: Bucket
     ) -> list[tuple[NodeId, NDArray[np.int32]]]:
-        """The records of each live replica. Exchange brings them to the other replicas.
+        """Return each live replica with its records. Anti-entropy later repairs the other replicas.
 
         Raises:
             Unavailable: No majority of some record's replicas is up.
@@ -281,16 +294,18 @@ class RestoreService:
         digests = np.frombuffer(batch.digests, f"V{DIGEST_BYTES}", batch.count)[numbers].tobytes()
         partitions = np.unique(view.partitions_of(len(numbers), digests)).tolist()
         for partition in () if up and all(view.up) else partitions:
-            owners = view.owners(partition, bucket.properties.n, bucket.name)
-            if 2 * sum(up[node] for node in owners) <= len(owners):
-                away = ", ".join(node for node in owners if not up[node]) or "all nodes"
+            primaries = view.owners(partition, bucket.properties.n, bucket.name)
+            if 2 * sum(up[node] for node in primaries) <= len(primaries):
+                unreachable = ", ".join(node for node in primaries if not up[node]) or "all nodes"
                 raise Unavailable(
-                    f"too few replicas of partition {partition} are up: {away} cannot be reached"
+                    f"too few replicas of partition {partition} are up: {unreachable} cannot be reached"
                 )
-        replicas = np.hstack([one.primaries for one in (targets, targets.also) if one is not None])
+        replicas = np.hstack(
+            [placement.primaries for placement in (targets, targets.also) if placement is not None]
+        )
         return [
-            (node, numbers[at])
-            for node, at in pages.shares(view, replicas, len(numbers), digests)
+            (node, numbers[positions])
+            for node, positions in pages.shares(view, replicas, len(numbers), digests)
             if up[node]
         ]
 
@@ -303,10 +318,10 @@ def _count(buckets: ByBucket) -> int:
     return sum(map(len, buckets.values()))
 
 
-def _is_flushed(stored: bytes, floor: int) -> bool:
-    """Whether a flush hides all values of a version set. The replicas refuse an invalid one."""
+def _is_flushed(stored: bytes, flushed_at: int) -> bool:
+    """Whether a flush hides all values of a version set. An invalid set is left for the replicas."""
     with suppress(CorruptRecord):
-        return not (versions.is_lasting_value(stored, floor) or above(stored, floor))
+        return not (versions.is_lasting_value(stored, flushed_at) or above(stored, flushed_at))
     return False
 
 

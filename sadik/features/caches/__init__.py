@@ -1,1 +1,1 @@
-"""Buckets that evict their coldest keys. Read ``evictor.py`` first."""
+"""Eviction for cache buckets, in approximate LRU order. Read ``evictor.py`` first."""
