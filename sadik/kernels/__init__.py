@@ -1,4 +1,4 @@
-"""Loads each kernel in its native or its reference form.
+"""Loads each kernel, a module of per-key work, in its native or its reference form.
 
 Both forms have the same interface. The native kernel is built from ``csrc/``, and the reference kernel is
 plain Python. The reference is the contract of both: it has the documentation and the types. Costs and memory
@@ -7,9 +7,9 @@ sizes in its docstrings are those of the native kernel.
 The interface is the reference's ``__all__``, or else its public names. Reference kernels may use each other's
 remaining names and private members, as native kernels share C declarations. No other code may.
 
-``SADIK_KERNELS=reference`` runs everything in plain Python. ``SADIK_KERNELS=mixed`` takes the native kernels,
-and the sources of the compiled modules (``sadik.sources``). A missing native kernel is an error, because a
-silent fallback would turn a broken build into a slow database.
+``SADIK_KERNELS=reference`` runs everything in plain Python. ``SADIK_KERNELS=mixed`` uses the native kernels,
+but runs the compiled Python modules from source (``sadik.sources``). A missing native kernel is an error,
+because a silent fallback would turn a broken build into a slow database.
 """
 
 from __future__ import annotations

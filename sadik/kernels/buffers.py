@@ -1,4 +1,4 @@
-"""The types that kernels share: objects with the buffer protocol, a cluster's hash, and a read's result."""
+"""Types shared by the kernels: buffer-protocol objects, the hash function, and the result of a batch read."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ else:
     Buffer = object
 
 Hasher: TypeAlias = Callable[[bytes], bytes]
-"""A hash that takes the place of the native BLAKE3. It gives 16 bytes or more."""
+"""A hash function that replaces the built-in BLAKE3. It must return at least 16 bytes."""
 
 
 class ReadBatch(NamedTuple):

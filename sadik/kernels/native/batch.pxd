@@ -1,4 +1,5 @@
-# The columns of a batch, for kernels that take it whole. Their meaning is in ../reference/batch.py.
+# C declarations of `Batch`, for the kernels that work on its columns. See ../reference/batch.py for the
+# meaning of each column and constant.
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
@@ -12,7 +13,7 @@ cdef enum:
     ADD_KIND = 9        # adds an int64 to a counter
     KEY_KIND = 12       # reads the key of the elements that follow
     MAKE_KIND = 13      # creates the collection if that key has no value
-    CLAIM_KIND = 17     # a SET where there is no value
+    CLAIM_KIND = 17     # a SET that applies only if the key has no value
     APPEND_KIND = 21
     SCORE_KIND = 25     # adds a decimal number, as text, to the score of a member
     CONTEXT_GET_KIND = 32
@@ -21,7 +22,7 @@ cdef enum:
     WRITE_BITS = 3
     UPDATE_BIT = 16
 
-    ONE_OPERATION = 256     # in `commands`
+    ONE_OPERATION = 256     # in `commands`: the unit of a command's operation count
 
     # Statuses.
     OK_STATUS = 0
@@ -31,7 +32,7 @@ cdef enum:
     CLOCK_STATUS = 4
     FAILED_STATUS = 5
 
-    # Places.
+    # Values of the column `places`: where an operation is coordinated.
     AT_HERE = 0
     AT_OTHER = 1
     AT_END = 2
@@ -46,19 +47,19 @@ cdef inline bint has_text(int kind) noexcept nogil:
 
 
 cdef inline bint takes_ttl(int kind) noexcept nogil:
-    """Whether an operation may begin a key, which then gets a time to live."""
+    """Whether an operation may create a key, and so carries a TTL."""
     return kind in (SET_KIND, MAKE_KIND, ADD_KIND, CLAIM_KIND, APPEND_KIND, CONTEXT_PUT_KIND)
 
 
 cdef inline int payload_of(int kind) noexcept nogil:
-    """Bytes of the payload of an operation without a text."""
+    """The payload length of a kind of operation whose payload has a fixed size."""
     return 8 if kind == ADD_KIND else 1 if kind == MAKE_KIND else 0
 
 
 cdef class Batch:
     cdef readonly Py_ssize_t count, used, writes, longest
     cdef readonly Py_ssize_t operations_max, bytes_max
-    cdef Py_ssize_t room                # operations that the first columns have room for
+    cdef Py_ssize_t room                # operations allocated in the columns that `record` fills
     cdef readonly object data           # a bytearray while it is being filled, or a packet's bytes
     cdef readonly bytearray kinds, digests, name_starts, name_lengths, payload_starts, payload_lengths, ttl_ms, commands
     cdef readonly bytearray previous, latest, places, spaces, floors, newest_only, flags

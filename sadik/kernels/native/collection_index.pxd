@@ -1,4 +1,5 @@
-# Collections in memory, for the compiled modules that call them directly. Their contract is ../reference/collection_index.py.
+# C declarations of the in-memory collections, for the compiled modules that call them directly. They are
+# documented in ../reference/collection_index.py.
 
 cimport cython
 from cpython.ref cimport PyObject
@@ -14,12 +15,13 @@ cdef struct Slot:
     PyObject* members       # NULL in a free slot
 
 
+# One bound of a lexicographical range.
 cdef struct Limit:
     const char* name
     Py_ssize_t length
-    int side                # 1: names are to be above it, -1: below
+    int side                # 1 for a lower bound, -1 for an upper bound
     bint is_open
-    bint is_beyond          # no name is outside
+    bint is_beyond          # unbounded: every name satisfies it
 
 
 @cython.final
@@ -29,30 +31,30 @@ cdef class CollectionIndex:
     cdef readonly int kind
     cdef readonly uint64_t floor
     cdef readonly uint64_t fingerprint
-    cdef Py_ssize_t size        # memory of all but the order
+    cdef Py_ssize_t size        # bytes of memory, not counting `order`
     cdef readonly uint64_t record_print
     cdef object record_, add_up
     cdef readonly object hasher
     cdef public bint is_whole
     cdef public object holder
     cdef Element** buckets
-    cdef int bits               # 2**bits buckets
-    cdef Element** halves       # while they are split: twice as many, for those below `split`
+    cdef int bits               # the hash table has 2**bits buckets
+    cdef Element** halves       # during a rehash: the doubled table, used for buckets below `split`
     cdef Py_ssize_t split
     cdef Element** all
     cdef Py_ssize_t count, room
     cdef Order order
     cdef bint has_order, has_scores, has_expiries, is_marked
     cdef bint is_sorted         # `all` is in the order of names
-    cdef bint is_floor_fixed    # a higher floor might end the expiry of a field, and spare its increments
+    cdef bint is_floor_fixed    # a later clear might cancel a field's expiry and revive its increments
     cdef readonly int64_t expired_at_ms
-    cdef uint64_t* notes        # `low` of the latest changes, in a ring; NULL until the first one after a mark
+    cdef uint64_t* notes        # ring buffer of the `low` of recent changes; NULL until one follows a mark
     cdef uint64_t changes, noted_from
     cdef object read
     cdef Py_ssize_t long_bytes, spare_bytes_max, read_bytes_max, disk_bytes
     cdef readonly Py_ssize_t spare_bytes
     cdef readonly bint is_outdated
-    cdef bytes sought_name      # the name that the latest search has read from disk, and its `low`
+    cdef bytes sought_name      # the name that the last lookup read from disk, and its `low`
     cdef uint64_t sought_low
 
     cpdef Py_ssize_t bytes_whole(self) noexcept

@@ -36,7 +36,7 @@ cdef class Writer:
 @cython.final
 cdef class Inbox:
     cdef object wake
-    cdef list batches              # (kind, its messages), for the gathered kinds that have come
+    cdef list batches              # (kind, messages) for each batched kind that has messages
     cdef list others
     cdef readonly bint awake
     cdef readonly Py_ssize_t request_reads

@@ -1,4 +1,5 @@
-# The classes that compiled modules use directly. Their contract is ../reference/quorum.py.
+# C declarations of routing and quorum counting, for the compiled modules that use them directly. They are
+# documented in ../reference/quorum.py.
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint64_t
 
@@ -7,6 +8,7 @@ from sadik.kernels.native.batch cimport Batch
 from updated_keys cimport Updated
 
 
+# The operations of a batch that go to one node in one message.
 cdef struct Share:
     int what
     int node
@@ -50,10 +52,10 @@ cdef class Tally:
     cdef int32_t* stops
     cdef int32_t* left          # operations of each run that are not decided
     cdef void* memory
-    cdef list tables            # (first, stop, Table) of each stretch that was routed
+    cdef list tables            # (first, stop, Table) of each range of operations that was routed
     cdef list ready
     cdef bint asked
-    cdef bint knows_enough      # the other replicas were asked for all keys before
+    cdef bint knows_enough      # all keys have already been read from the other replicas
     cdef bint is_forwarded      # another node has chosen this one as the coordinator
     cdef Updated updated, asking
     cdef Updated held           # keys with an update that no node can take in this batch

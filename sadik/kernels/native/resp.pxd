@@ -29,12 +29,12 @@ cdef class Parser:
     # These fields hold an incomplete command whose first bytes are no longer in the window.
     cdef list partial               # its finished elements
     cdef Py_ssize_t missing         # elements still to come
-    cdef Py_ssize_t bulk_length     # of the element under way, or -1 before its header
+    cdef Py_ssize_t bulk_length     # of the element being read, or -1 before its header
     cdef Py_ssize_t request_bytes   # its bytes that have left the window
-    cdef PyObject* growing          # a long element, filled so far
+    cdef PyObject* growing          # the buffer of a long element that is still arriving
     cdef Py_ssize_t filled          # bytes in `growing`; for a dropped element, the bytes still to come
     cdef bint ready                 # `partial` is a whole command
-    cdef str excess                 # why it is refused: its elements are dropped as they come
+    cdef str excess                 # why the command is refused; its elements are discarded on arrival
 
     cdef str failure
 

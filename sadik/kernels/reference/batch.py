@@ -1,9 +1,14 @@
-"""A batch holds operations in columns, on their way from a client or a peer to the disk and back.
+"""The columnar batch that carries operations from a client or a peer to storage, and their results back.
 
-Kernels that work on a batch take it whole. Its columns are bytearrays with one item per operation, in native
-byte order, so engines take them as buffers; callers must not change their length.
+Kernels process a whole batch per call. Each column is a bytearray with one item per operation, in native byte
+order, so storage engines can take it as a buffer. Callers must not change a column's length.
 
-A batch is filled (``append``, the parser, or a packet), then *linked* once, and then worked on.
+A batch is first filled, by ``append``, the RESP parser or a packet decoder. It is then *linked* once:
+``link`` chains the operations on the same address and allocates the result columns. Only then can it be
+routed (``quorum``) and applied (``replica``).
+
+An *address* identifies one record: a key, or an element of a collection. Its *name* is its byte encoding, and
+its *digest* the 16-byte hash of the name (``digest``). A *set* is a version set (``versions``).
 """
 
 from __future__ import annotations
@@ -49,7 +54,7 @@ __all__ = [
 ]  # fmt: skip
 
 
-# Kinds.
+# Kinds of operations: the values of the column ``kinds``.
 GET: Final = 0
 SET: Final = 1
 """Replace the value."""
@@ -60,9 +65,9 @@ LOOK: Final = 4
 DELETE: Final = 5
 """Write a tombstone. Without a live value in this replica, nothing is written and the status is NOTHING."""
 ADD: Final = 9
-"""Add to a counter: the payload is the number, int64 in the machine's order."""
+"""Increment a counter. The payload is the delta, an int64 in native byte order."""
 KEY: Final = 12
-"""Read a key's own record, which tells the following operations which elements are hidden.
+"""Read a collection's own record, from which the following operations learn which elements are hidden.
 
 The status is OK for a collection, and NOTHING for a key without a value.
 """
@@ -72,7 +77,7 @@ MAKE: Final = 13
 The payload is one byte, the kind of the collection (``typed``).
 """
 CLAIM: Final = 17
-"""SET a key that has no value. Otherwise the status is NOTHING, and nothing is written."""
+"""SET only if the key has no value (SETNX). Otherwise the status is NOTHING, and nothing is written."""
 APPEND: Final = 21
 """Add the payload to the end of a key's value. The answer is the new length, in decimal digits."""
 SCORE: Final = 25
@@ -94,19 +99,20 @@ CONTEXT_PUT: Final = 33
 The answer is the new context. It is empty if siblings remain.
 """
 CONTEXTS: Final = 32
-"""The bit of CONTEXT_GET and CONTEXT_PUT."""
+"""A mask: the bit that only CONTEXT_GET and CONTEXT_PUT have."""
 OF_CLIENTS = (GET, SET, LOOK, DELETE, ADD, KEY, MAKE, CLAIM, APPEND, SCORE, CONTEXT_GET, CONTEXT_PUT)
 WITH_TEXT = (SET, CLAIM, APPEND, SCORE, CONTEXT_PUT)
 """The kinds whose payloads may have any length."""
 WITH_TTL = (SET, MAKE, ADD, CLAIM, APPEND, CONTEXT_PUT)
 """The kinds that may create a key, which then gets a time to live."""
 PAYLOADS = {ADD: 8, MAKE: 1}
-"""Bytes of the payload of operations without a text, where they have one."""
+"""The payload lengths of the kinds whose payload has a fixed, nonzero size."""
 WRITES: Final = 3
 """A mask: ``kind & WRITES`` is not zero exactly for the kinds that write."""
 UPDATES: Final = 16
-"""The bit of CLAIM, APPEND and SCORE. An update is a function of the old value, so its coordinator asks the
-other replicas before it runs.
+"""A mask: the bit that marks the updates (read-modify-writes) CLAIM, APPEND and SCORE.
+
+An update depends on the old value, so its coordinator first reads the key from the other replicas.
 """
 
 # Statuses.
@@ -114,34 +120,34 @@ OK: Final = 0
 NOTHING: Final = 1
 """No live value was found."""
 AGAIN: Final = 2
-"""The operation must run again by itself, for example because its record is unreadable or too large."""
+"""The operation must be retried individually, for example because its record is unreadable or too large."""
 LIMIT: Final = 3
-"""The version set has too many actors. The operation must run again by itself."""
+"""The version set has too many actors. The operation must be retried individually."""
 CLOCK: Final = 4
-"""The write needs a stamp too far ahead of the clock. The operation must run again by itself."""
+"""The write needs a timestamp too far ahead of the clock. The operation must be retried individually."""
 FAILED: Final = 5
 """The operation has failed, and ``Batch.errors`` has the reason."""
 
-# Places: who coordinates an operation.
+# Values of the column ``places``, which routing fills: the node that coordinates an operation.
 HERE: Final = 0
-"""This node coordinates, and holds a replica. Operations have this place until they are routed."""
+"""This node coordinates, and holds a replica. This is also the value before routing."""
 OTHER: Final = 1
 """Another node coordinates."""
 END: Final = 2
 """No node coordinates, because the operation's status is final."""
 FALLBACK: Final = 3
-"""This node coordinates as a fallback for all primaries."""
+"""This node coordinates as a fallback, because no primary is reachable."""
 HERE_BLIND: Final = 4
 """This node coordinates, but its own copy is missing or unreadable, and does not count."""
 ASKING: Final = 5
-"""This node coordinates, after it has read the key from the other replicas."""
+"""This node coordinates, but must first read the key from the other replicas."""
 
 _COUNT_LIMIT: Final = 2**31 - 1
 _MARKS: Final = 4096
 
 
 def numbers(column: Buffer, code: str) -> list[int]:
-    """The items of a column, or of an argument that is laid out like one; ``code`` is that of ``struct``."""
+    """Unpack a column, or a buffer with the same layout. ``code`` is a ``struct`` format character."""
     raw = bytes(memoryview(column))
     whole = len(raw) - len(raw) % struct.calcsize(f"={code}")
     return [number for (number,) in struct.iter_unpack(f"={code}", raw[:whole])]
@@ -161,7 +167,7 @@ def put(column: bytearray, code: str, index: int, number: int) -> None:
 
 
 def mark_of(digest: bytes) -> int:
-    """A number that a key and its elements share."""
+    """A 12-bit hash of a digest, which is the same for a key and all of its elements."""
     return int.from_bytes(digest[6:8], "big") % _MARKS
 
 
@@ -197,19 +203,26 @@ class Batch:
         data: Names and payloads, as slices of int64 starts and lengths.
         kinds: uint8. digests: 16 bytes each.
         ttl_ms: int64: the TTL of a SET, or of a key that another write creates; -1 for none.
-        commands: int32: the index of its command in ``resp.FAST_PATH``. A command's first operation
-            adds 256 times the number of the command's operations.
-        previous: int32: the latest write before it on the same address, -1 for none.
-        latest: int32: the last write of the batch on the same address, possibly itself; -1 for none.
-        places, status: uint8.
-        spaces: uint32. floors: uint64. newest_only: uint8. ``set_bucket`` fills these three.
+        commands: int32: the index of the operation's command in ``resp.FAST_PATH``. A command's first
+            operation adds 256 times the number of the command's operations.
+        previous: int32: the index of the last earlier write to the same address, -1 for none.
+        latest: int32: the index of the batch's last write to the same address, possibly this operation; -1
+            for none.
+        places: uint8: where the operation is coordinated, such as HERE or OTHER.
+        status: uint8: the outcome, such as OK or NOTHING.
+        spaces: uint32: the storage space, which tells the engine the bucket of a record.
+        floors: uint64: the bucket's flush timestamp.
+        newest_only: uint8: whether only the newest sibling is kept. ``set_bucket`` fills this column and the
+            two above.
         flags: uint8: the storage engine's flags for the version sets.
-        sets, set_offsets: Version sets that writes have made; int64, count + 1.
+        sets, set_offsets: The version sets produced by writes, concatenated, and their count + 1 offsets
+            (int64).
         before, after: uint64: fingerprints of the version set before and after an operation.
-        due: int64: Unix milliseconds at which a value expires in the set that a write has left, where none in
-            the set before it expires until then; else -1. It is the present time if ``replica.merge`` or
-            ``replica.describe`` finds that a key hides further elements, or holds a hidden total. It is 0 if
-            they find that a collection is back whose elements a tombstone had hidden.
+        due: int64: when the key needs garbage collection, in Unix milliseconds, or -1. It is the time at
+            which a value of the new version set expires, unless one in the old set expires by then. It is the
+            current time if ``replica.merge`` or ``replica.describe`` finds that a key hides further elements,
+            or holds a hidden counter total. It is 0 if they find that a collection has reappeared whose
+            elements a tombstone had hidden.
         values, value_starts, value_lengths: The results of reads; starts and lengths are int64.
         spans: (first, stop, bucket) for each range of operations in one bucket.
         errors: The error of each operation with the status FAILED. An operation with a context may have
@@ -228,7 +241,7 @@ class Batch:
         self.count = self.used = self.writes = self.longest = 0
         self._linked = False
         self.data: bytes | bytearray = bytearray()
-        # One item an operation; those of the second group are there once the batch is linked.
+        # These columns have one item per operation. Those from ``previous`` on stay empty until ``link``.
         self.kinds, self.digests, self.ttl_ms, self.commands = (bytearray() for _ in range(4))
         self.name_starts, self.name_lengths = bytearray(), bytearray()
         self.payload_starts, self.payload_lengths = bytearray(), bytearray()
@@ -274,7 +287,7 @@ class Batch:
         ttl_ms: int,
         command: int = 0,
     ) -> None:
-        """The next operation, whose name and payload, (start, length) each, are in ``data`` already."""
+        """Append an operation whose name and payload, each a (start, length), are already in ``data``."""
         self.kinds.append(kind)
         self.digests += digest
         self.name_starts += column_of("q", name[:1])
@@ -296,13 +309,13 @@ class Batch:
         """
         batch = Batch()
         data, sets = bytearray(), []
-        for digest, name, one in items:
-            sets.append(one)
+        for digest, name, version_set in items:
+            sets.append(version_set)
             if len(digest) != 16:
                 raise ValueError("a digest has 16 bytes")
-            payload = one if merging else b""
-            place = len(data), len(name)
-            batch._record(MERGE if merging else SET, digest, place, (sum(place), len(payload)), -1)
+            payload = version_set if merging else b""
+            name_slice = len(data), len(name)
+            batch._record(MERGE if merging else SET, digest, name_slice, (sum(name_slice), len(payload)), -1)
             data += name + payload
         batch.data = data
         batch.link()
@@ -333,14 +346,14 @@ class Batch:
         return bytes(data[start : start + length])
 
     def set(self, index: int) -> bytes:
-        """The set that an operation has made, ``b""`` for none."""
+        """The version set that an operation produced, or ``b""`` if it wrote nothing."""
         self._check()
         self._check_index(index)
         first, stop = item(self.set_offsets, "q", index), item(self.set_offsets, "q", index + 1)
         return bytes(self.sets[first:stop])
 
     def link(self) -> None:
-        """Find the order of operations on one address, and make room for results.
+        """Fill ``previous`` and ``latest``, and allocate the result columns.
 
         Call this once, after all digests are set. Nothing can be added afterwards.
 
@@ -367,7 +380,7 @@ class Batch:
         self.due = column_of("q", [-1] * count)
 
     def _check(self) -> None:
-        """Raise unless a kernel can work on the batch."""
+        """Raise ValueError unless the batch is linked."""
         if not self._linked:
             raise ValueError("the batch is not linked yet")
 
@@ -380,19 +393,19 @@ class Batch:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
 
     def buckets(self) -> list[tuple[bytes, int, int, bool]]:
-        """(bucket, first, stop, whether it is written to) of each stretch of operations in one bucket.
+        """Return (bucket, first, stop, has writes) for each run of consecutive operations in one bucket.
 
         Raises:
             ValueError: A name is not that of an address.
         """
         self._check()
         names = [self.name(i) for i in range(self.count)]
-        found = []
+        ranges = []
         for bucket, group in groupby(range(self.count), lambda i: names[i][1 : 1 + bucket_length(names[i])]):
-            here = list(group)
-            writes = any(self.kinds[i] & WRITES for i in here)
-            found.append((bucket, here[0], here[-1] + 1, writes))
-        return found
+            indexes = list(group)
+            writes = any(self.kinds[i] & WRITES for i in indexes)
+            ranges.append((bucket, indexes[0], indexes[-1] + 1, writes))
+        return ranges
 
     def set_bucket(
         self, first: int, stop: int, space: int, floor: int, newest_only: bool = False, ttl_ms: int = -1
@@ -400,8 +413,9 @@ class Batch:
         """Set the bucket's columns for the operations ``first`` <= i < ``stop``.
 
         Args:
-            space: The space of the bucket's keys. Elements are in this space with bit 31 set.
-            ttl_ms: The TTL for SETs of keys that have none of their own.
+            space: The storage space of the bucket's keys. Elements are in this space with bit 31 set.
+            floor: The bucket's flush timestamp.
+            ttl_ms: The bucket's default TTL, for writes that may create a key and have no TTL of their own.
         """
         self._check()
         self._check_stretch(first, stop)
@@ -458,7 +472,7 @@ class Batch:
         return self
 
     def answer(self, index: int, status: int, payload: Buffer = b"") -> None:
-        """Give an operation another status and value."""
+        """Overwrite the status and the result of an operation."""
         self._check()
         self._check_index(index)
         if not OK <= status <= FAILED:
@@ -470,7 +484,7 @@ class Batch:
         self.status[index] = status
 
     def _keep_sets(self, sets: Sequence[bytes]) -> None:
-        """Store the version sets that the first operations have made. The other operations get none."""
+        """Store the version sets produced by the first ``len(sets)`` operations. The others get none."""
         offsets = [0]
         for i in range(self.count):
             offsets.append(offsets[-1] + (len(sets[i]) if i < len(sets) else 0))

@@ -19,7 +19,10 @@ _SIBLING: Final = struct.Struct("<QQqBHI")
 
 
 def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, floor: int) -> bytes:
-    """Return the text of a context, with a MAC that binds it to an address."""
+    """Encode a vector clock as a base64 context, with a MAC that binds it to the address ``digest``.
+
+    ``key`` is the MAC key, and ``floor`` the bucket's flush timestamp, which is omitted if it is 0.
+    """
     if len(entries) > ENTRIES_MAX or (len(digest), len(key)) != (16, 32):
         raise ValueError("a context has up to 64 entries, a digest of 16 bytes and a key of 32")
     numbers = (
@@ -30,7 +33,10 @@ def encode(entries: Entries, digest: bytes, key: bytes, hint: int | None, floor:
 
 
 def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]], int] | None:
-    """Return the entries and the floor; None unless ``encode`` gives this text for a valid clock."""
+    """Return a context's clock entries and flush timestamp, or None if it is malformed or forged.
+
+    The text must be exactly what ``encode`` produces for a valid clock.
+    """
     try:
         raw = urlsafe_b64decode(text + b"==")
         numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]

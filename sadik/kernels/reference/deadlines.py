@@ -22,7 +22,7 @@ class Deadlines:
 
     @property
     def first(self) -> int:
-        """The earliest time, -1 where there is none."""
+        """The earliest deadline, or -1 if the heap is empty."""
         return self._heap[0][0] if self._heap else -1
 
     @property
@@ -46,7 +46,7 @@ class Deadlines:
         """Pop up to ``count`` >= 1 digests whose time is not after ``until_ms``, earliest first."""
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
-        found: list[bytes] = []
-        while len(found) < count and self._heap and self._heap[0][0] <= until_ms:
-            found.append(heappop(self._heap)[1])
-        return b"".join(found)
+        expired: list[bytes] = []
+        while len(expired) < count and self._heap and self._heap[0][0] <= until_ms:
+            expired.append(heappop(self._heap)[1])
+        return b"".join(expired)

@@ -1,16 +1,17 @@
-"""BLAKE3 truncated to 128 bits: the default hash of an address, a few tens of nanoseconds for short input.
+"""Key hashing. The default hash is BLAKE3 truncated to 128 bits, a few tens of nanoseconds for short input.
 
-Layout of a digest: 16 bytes as BLAKE3 gives them; read as one big-endian number, the high 64 bits are the
-ring token. Digests in byte order are therefore in ring order.
+An *address* is a bucket and a key. Its *name* is the encoding that is hashed and stored: ``bucket length (u8)
+| bucket | key length (u16, big-endian) | key``. The encoding is injective, and must never change; test
+vectors pin it.
 
-A *name* is what is hashed and stored for an address: ``bucket length (u8) | bucket | key length (u16,
-big-endian) | key``. It is injective, and pinned by test vectors for ever.
+A *digest* is the first 16 bytes of the hash of a name. Read as one big-endian number, its high 64 bits are
+the ring token, so digests in byte order are in ring order.
 
-A ``hasher`` takes the place of BLAKE3 where it is not None. It is called with each input as bytes, and the
-first 16 bytes of its result count. Any other result than 16 bytes or more raises ``ValueError``.
+A ``hasher`` replaces BLAKE3 unless it is None. It is called with each input as bytes, and the first 16 bytes
+of its result are used. A result that is shorter, or not bytes, raises ``ValueError``.
 
-Cost with AVX2: a name of at most 64 bytes 25 ns in a batch and 130 ns in a call of its own; a batch of
-inputs of 100 bytes 45 ns and of 1000 bytes 0.3 us each; long input 2.4 GB/s.
+Cost with AVX2: a name of up to 64 bytes takes 25 ns in a batch and 130 ns in a call of its own. In a batch,
+an input of 100 bytes takes 45 ns, and one of 1000 bytes 0.3 us. Long input is hashed at 2.4 GB/s.
 
 The reference hashes with the ``blake3`` package, an independent implementation.
 """
@@ -60,13 +61,13 @@ def digest(data: Buffer, /) -> bytes:
 
 
 def digest_by(hasher: Hasher | None, data: Buffer) -> bytes:
-    """The digest by a cluster's hash. None stands for BLAKE3."""
+    """Hash ``data`` with a cluster's hash function, or with BLAKE3 if ``hasher`` is None."""
     if hasher is None:
         return digest(data)
-    found: object = hasher(bytes(memoryview(data)))
-    if not isinstance(found, bytes) or len(found) < DIGEST_BYTES:
+    hashed: object = hasher(bytes(memoryview(data)))
+    if not isinstance(hashed, bytes) or len(hashed) < DIGEST_BYTES:
         raise ValueError("a hash must give 16 bytes or more")
-    return found[:DIGEST_BYTES]
+    return hashed[:DIGEST_BYTES]
 
 
 def _view(source: Buffer, need: int, name: str, *, writable: bool = False) -> memoryview:
@@ -98,8 +99,8 @@ def digest_many(
 ) -> None:
     """Digests of ``count`` slices of one buffer, written to ``out`` one after another.
 
-    Slices may overlap and come in any order. Inputs of at most 1024 bytes are hashed eight at a time where
-    the CPU can, those of equally many 64-byte blocks together.
+    Slices may overlap and come in any order. If the CPU allows, inputs of at most 1024 bytes are hashed eight
+    at a time, grouped by their number of 64-byte blocks.
 
     Args:
         data: Bytes that hold every slice.
@@ -163,8 +164,8 @@ def _key_bytes(name: bytes) -> int:
     """The length of the key's part of a name; -1 if the name is malformed."""
     if len(name) < 3 or not name[0] or len(name) < 3 + name[0]:
         return -1
-    own = 3 + name[0] + int.from_bytes(name[1 + name[0] : 3 + name[0]], "big")
-    return own if own <= len(name) else -1
+    key_bytes = 3 + name[0] + int.from_bytes(name[1 + name[0] : 3 + name[0]], "big")
+    return key_bytes if key_bytes <= len(name) else -1
 
 
 def element_name(bucket: Buffer, key: Buffer, kind: int, element: Buffer, /) -> bytes:
@@ -192,8 +193,9 @@ def element_digest(name: bytes, key_digest: bytes, hasher: Hasher | None = None)
 def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None, /) -> bytes:
     """The digest of an address or element by its name.
 
-    That of an element is the first half of its key's digest, then the first half of the digest of its own
-    name: it lies in its key's partition, and all elements of a key are one range.
+    An element's digest is the first half of its key's digest, followed by the first half of the hash of its
+    own name. An element therefore lies in its key's partition, and all elements of a key form one range of
+    digests.
 
     Args:
         buckets: The buckets with tags or slots, as for ``apply_tags``.
@@ -201,14 +203,16 @@ def name_digest(name: Buffer, buckets: bytes = b"", hasher: Hasher | None = None
         InvalidRequest: ``name`` belongs to neither an address nor an element.
     """
     name = bytes(memoryview(name))
-    own = _key_bytes(name)
-    if own < 0:
+    key_bytes = _key_bytes(name)
+    if key_bytes < 0:
         raise InvalidRequest("this is not the name of an address")
     whole = digest_by(hasher, name)
-    found = bytearray(whole if own == len(name) else digest_by(hasher, name[:own])[:8] + whole[:8])
+    result = bytearray(
+        whole if key_bytes == len(name) else digest_by(hasher, name[:key_bytes])[:8] + whole[:8]
+    )
     if buckets:
-        apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), found, buckets, hasher)
-    return bytes(found)
+        apply_tags(1, name, bytes(8), len(name).to_bytes(8, "little"), result, buckets, hasher)
+    return bytes(result)
 
 
 def key_digests(names: list[bytes], buckets: bytes = b"", hasher: Hasher | None = None) -> bytes:
@@ -244,16 +248,17 @@ def key_slot(key: bytes, /) -> int:
     return crc_hqx(_tag_of(key) or key, 0) % SLOTS
 
 
-def _read_buckets(buckets: bytes, at: int, behind: int = 0) -> tuple[dict[bytes, int], int]:
-    """The names from ``at`` on, up to a zero byte or the end, and the place behind the last entry.
+def _read_buckets(buckets: bytes, at: int, number_bytes: int = 0) -> tuple[dict[bytes, int], int]:
+    """Parse one section of the ``buckets`` of ``apply_tags``, from offset ``at`` to a zero byte or the end.
 
-    Each name comes with the number in the ``behind`` bytes that follow it.
+    Returns the bucket names, each with the number in the ``number_bytes`` bytes that follow it, and the
+    offset after the last entry.
     """
     names: dict[bytes, int] = {}
     while at < len(buckets) and buckets[at]:
         stop = at + 1 + buckets[at]
-        names.setdefault(buckets[at + 1 : stop], int.from_bytes(buckets[stop : stop + behind], "big"))
-        at = stop + behind
+        names.setdefault(buckets[at + 1 : stop], int.from_bytes(buckets[stop : stop + number_bytes], "big"))
+        at = stop + number_bytes
     return names, at
 
 
@@ -266,18 +271,20 @@ def apply_tags(
     buckets: bytes,
     hasher: Hasher | None = None,
 ) -> None:
-    """Let the tags or the slots of keys decide their partitions, in some buckets.
+    """Rewrite the digests of keys in buckets that have a special key placement or a generation.
 
-    A tag stands between the first ``{`` of a key and the next ``}``, and has a byte or more. The first two
-    bytes of the key's digest, which tell its partition, become those of the key that is named as the tag. The
-    others stay, so keys with one tag are spread over their partition.
+    Hash tags: a tag is the nonempty text between the first ``{`` of a key and the next ``}``. The first two
+    bytes of the key's digest, which select its partition, are replaced by those of the key that equals the
+    tag. The other bytes stay, so keys with the same tag are spread over their partition.
 
-    In a bucket with slots, the bits of the digest that tell the partition become the first bits of the key's
-    slot. In a bucket that is together, they become the last bits of the bucket's number. All other bits stay.
+    Slots: the partition bits of the digest are replaced by the leading bits of the key's Redis Cluster slot.
+    In a single-partition (``together``) bucket, they are replaced by the low bits of the number listed with
+    the bucket. All other bits stay.
 
-    A generation g first shuffles the rest of the token, the bits x after the partition in the first eight
-    bytes. They become ``x * (1 + g * 0x9E3779B97F4A7C16) + g``. So the digests of a key in neighbouring
-    generations differ in their eighth byte, and the generations order their keys independently.
+    Generations: a generation g first permutes the rest of the token, the bits x that follow the partition
+    bits in the first eight bytes. They become ``x * (1 + g * 0x9E3779B97F4A7C16) + g``. The digests of a key
+    in consecutive generations therefore differ in their eighth byte, and each generation orders its keys
+    independently.
 
     Args:
         data, starts, lengths: Names, as for ``digest_many``.

@@ -1,16 +1,17 @@
-"""The digests and the encoding of stored hints, and the loops that add hints which name only a key.
+"""The storage format of hinted handoff, and the loops that add key-only hints in bulk.
 
-A *place* is the engine's digest of a hint: a byte of the owner, then the first 15 bytes of the key's digest,
-the last eight of them mixed with more of the owner (``h`` is the hash of its name)::
+``node/repair/hints.py`` is the caller. A hint's *owner* is the node that missed the write. A *place* is the
+digest under which the engine stores a hint. It is one byte for the owner, then the first 15 bytes of the
+key's digest, the last eight of them mixed with the owner again (``h`` is the hash of the owner's name)::
 
     0   h[0]                           all hints of an owner are one range of the engine
     1   digest[0:7]                    evenly spread, in the order of the ring
     8   digest[7:15] xor h[1:9]        the same key has another place for each owner
 
-A longer prefix would put all hints into one run of the log engine's index, which wants digests that are
-evenly spread in their first eight bytes.
+A longer owner prefix would put all hints into one probe run of the log engine's index, which needs digests
+that are evenly spread in their first eight bytes.
 
-A *value*, little-endian, version 1 for ever (pinned by test vectors)::
+A hint's *value* is little-endian. This layout, version 1, must never change (test vectors pin it)::
 
     0   version, 1                     u8
     1   KEY, SET or both               u8
@@ -32,7 +33,7 @@ from sadik.kernels.buffers import Buffer
 KEY: Final = 1
 """The hint names only a key. Delivery sends the version set that this node has at that time."""
 SET: Final = 2
-"""The owner lacks the version set that follows."""
+"""The hint contains the version set that the owner missed."""
 HEADER_BYTES: Final = 28
 
 _STORED, _ABSENT = 0, 1
@@ -43,14 +44,14 @@ class Sifted(NamedTuple):
 
     Attributes:
         added: The number of new hints.
-        places: 16 bytes each.
+        places: The digests under which to store them, 16 bytes each.
         name_starts, name_lengths: int64 each.
         name_bytes: Sum of the lengths.
         values: The encoded hints, concatenated.
         value_offsets: int64, added + 1.
         unreadable: The number of new hints that replace an unreadable record.
-        others: Digest, name start and name length of each key whose place holds another record than a
-            key-only hint for it.
+        others: Digest, name start and name length of each key whose hint digest already holds a record that
+            is not a key-only hint for that key.
     """
 
     added: int
@@ -65,7 +66,7 @@ class Sifted(NamedTuple):
 
 
 def places(count: int, digests: Buffer, owner_hash: Buffer) -> bytearray:
-    """The places of ``count`` hints of one owner.
+    """Compute the storage digests of the hints for ``count`` keys and one owner.
 
     Args:
         digests: 16 bytes each.
@@ -78,13 +79,13 @@ def places(count: int, digests: Buffer, owner_hash: Buffer) -> bytearray:
         raise ValueError("count must not be negative")
     keys = _bytes(digests, 16 * count, "digests")
     owner = _bytes(owner_hash, 9, "owner_hash")
-    made = bytearray()
+    hint_digests = bytearray()
     for i in range(count):
         key = keys[16 * i : 16 * i + 16]
-        made.append(owner[0])
-        made += key[:7]
-        made += bytes(a ^ b for a, b in zip(key[7:15], owner[1:9], strict=True))
-    return made
+        hint_digests.append(owner[0])
+        hint_digests += key[:7]
+        hint_digests += bytes(a ^ b for a, b in zip(key[7:15], owner[1:9], strict=True))
+    return hint_digests
 
 
 def sift(
@@ -104,10 +105,11 @@ def sift(
 
     Args:
         places: The result of ``places`` for the digests.
-        stored_status, stored, stored_offsets: What is at the places, as the engines' ``read_batch`` gives it.
-        key_value: The value of a hint of this owner for any key, without a set: at least HEADER_BYTES and one
-        more.
-        name_starts, name_lengths: int64 each, copied for those chosen.
+        stored_status, stored, stored_offsets: The records at ``places``, as the engine's ``read_batch``
+            returns them.
+        key_value: A template: the value of a key-only hint for this owner and any key. It is longer than
+            HEADER_BYTES.
+        name_starts, name_lengths: int64 each. Those of the keys that get a hint are copied to the result.
     Raises:
         ValueError: A buffer is too short, offsets that do not ascend or lie outside, or ``count`` < 0.
     Cost: 20 to 40 ns each.
@@ -115,7 +117,7 @@ def sift(
     if not 0 <= count <= 1 << 28:
         raise ValueError("count must be 0 to 2**28")
     keys = _bytes(digests, 16 * count, "digests")
-    at = _bytes(places, 16 * count, "places")
+    hint_digests = _bytes(places, 16 * count, "places")
     status = _bytes(stored_status, count, "stored_status")
     data = _bytes(stored, 0, "stored")
     offsets = struct.unpack_from(f"{count + 1}q", _bytes(stored_offsets, 8 * (count + 1), "stored_offsets"))
@@ -129,10 +131,10 @@ def sift(
     for i in range(count):
         key = keys[16 * i : 16 * i + 16]
         if status[i] != _STORED:
-            new.setdefault(at[16 * i : 16 * i + 16], i)
+            new.setdefault(hint_digests[16 * i : 16 * i + 16], i)
         else:
-            found = data[offsets[i] : offsets[i + 1]]
-            if found[:4] + found[12:] != value[:4] + key + value[28:]:
+            existing = data[offsets[i] : offsets[i + 1]]
+            if existing[:4] + existing[12:] != value[:4] + key + value[28:]:
                 others.append((key, starts[i], lengths[i]))
     values = [value[:12] + keys[16 * i : 16 * i + 16] + value[28:] for i in new.values()]
     return Sifted(
@@ -149,7 +151,7 @@ def sift(
 
 
 def _bytes(source: Buffer, need: int, name: str) -> bytes:
-    found = bytes(memoryview(source).cast("B"))
-    if len(found) < need:
-        raise ValueError(f"{name} has {len(found)} bytes, {need} are needed")
-    return found
+    data = bytes(memoryview(source).cast("B"))
+    if len(data) < need:
+        raise ValueError(f"{name} has {len(data)} bytes, {need} are needed")
+    return data

@@ -1,8 +1,8 @@
 """A HyperLogLog estimates the number of distinct elements, within 0.81 %, in at most 12 KiB.
 
-The encoding is that of Redis, so a value copied from there keeps working: 16384 registers, dense
-(six bits each) or sparse (runs, up to 3000 bytes). Each register keeps a maximum. So the union of several
-HyperLogLogs is that of their elements, in any order and however often one is taken.
+The encoding is that of Redis, so a value copied from Redis keeps working: 16384 registers, either dense (six
+bits each) or sparse (run-length encoded, up to 3000 bytes). Each register keeps a maximum, so merging is
+commutative and idempotent, and yields the HyperLogLog of the union of the elements.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ _WORD: Final = (1 << 64) - 1
 
 def _murmur(text: bytes) -> int:
     """MurmurHash64A."""
-    found = _SEED ^ (len(text) * _FACTOR & _WORD)
+    state = _SEED ^ (len(text) * _FACTOR & _WORD)
     whole = len(text) // 8 * 8
     for at in range(0, whole, 8):
         word = int.from_bytes(text[at : at + 8], "little") * _FACTOR & _WORD
-        found = (found ^ (word ^ word >> 47) * _FACTOR & _WORD) * _FACTOR & _WORD
+        state = (state ^ (word ^ word >> 47) * _FACTOR & _WORD) * _FACTOR & _WORD
     if whole < len(text):
-        found = (found ^ int.from_bytes(text[whole:], "little")) * _FACTOR & _WORD
-    found = (found ^ found >> 47) * _FACTOR & _WORD
-    return found ^ found >> 47
+        state = (state ^ int.from_bytes(text[whole:], "little")) * _FACTOR & _WORD
+    state = (state ^ state >> 47) * _FACTOR & _WORD
+    return state ^ state >> 47
 
 
 def is_hyperloglog(payload: Buffer) -> bool:
@@ -59,21 +59,21 @@ def _registers(payload: Buffer) -> list[int]:
         text = bits.to_bytes(_DENSE_BYTES, "little")
         triples = (int.from_bytes(text[at : at + 3], "little") for at in range(0, _REGISTERS * 6 // 8, 3))
         return [triple >> shift & 63 for triple in triples for shift in (0, 6, 12, 18)]
-    found: list[int] = []
+    registers: list[int] = []
     runs = iter(data[_HEADER:])
     for code in runs:
         if code & 0x80:
-            found += [(code >> 2 & 31) + 1] * ((code & 3) + 1)
+            registers += [(code >> 2 & 31) + 1] * ((code & 3) + 1)
         elif code & 0x40:
             low = next(runs, None)
             if low is None:
                 break
-            found += [0] * (((code & 63) << 8 | low) + 1)
+            registers += [0] * (((code & 63) << 8 | low) + 1)
         else:
-            found += [0] * (code + 1)
-    if len(found) != _REGISTERS:
+            registers += [0] * (code + 1)
+    if len(registers) != _REGISTERS:
         raise CorruptRecord("not a HyperLogLog")
-    return found
+    return registers
 
 
 def _all_registers(payloads: Iterable[Buffer]) -> list[int]:
@@ -94,7 +94,7 @@ def _stored(registers: list[int]) -> bytes:
     rest = b"\0" * 10 + b"\x80"
     if max(registers) <= _SPARSE_RANK_MAX and len(runs) <= _SPARSE_BYTES_MAX - _HEADER:
         return _SPARSE + rest + runs
-    bits = sum(rank << 6 * place for place, rank in enumerate(registers))
+    bits = sum(rank << 6 * register for register, rank in enumerate(registers))
     return _DENSE + rest + bits.to_bytes(_DENSE_BYTES - _HEADER, "little")
 
 
@@ -109,15 +109,15 @@ def union(payloads: Iterable[Buffer], items: Iterable[bytes] = ()) -> tuple[byte
     registers = _all_registers(payloads)
     grew = False
     for item in items:
-        place, rest = _murmur(item) % _REGISTERS, _murmur(item) // _REGISTERS | 1 << (_RANK_MAX - 1)
+        register, rest = _murmur(item) % _REGISTERS, _murmur(item) // _REGISTERS | 1 << (_RANK_MAX - 1)
         rank = (rest & -rest).bit_length()
-        grew = grew or rank > registers[place]
-        registers[place] = max(registers[place], rank)
+        grew = grew or rank > registers[register]
+        registers[register] = max(registers[register], rank)
     return _stored(registers), grew
 
 
 def _sigma(share: float) -> float:
-    """Term of the estimate for registers of rank 0, from their share of all."""
+    """The estimator's correction term for the registers that are 0, given their fraction of all registers."""
     if share == 1:
         return math.inf
     weight, total, before = 1.0, share, -1.0
@@ -129,7 +129,7 @@ def _sigma(share: float) -> float:
 
 
 def _tau(share: float) -> float:
-    """Term of the estimate for registers of the greatest rank, from the share of all others."""
+    """The estimator's correction term for saturated registers, given the fraction that is not saturated."""
     if share in (0, 1):
         return 0
     weight, total, before = 1.0, 1 - share, -1.0
