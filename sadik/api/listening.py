@@ -1,11 +1,12 @@
 """Listeners for clients. They accept many connections at once, and use TCP keepalive to find dead clients.
 
-The event loop accepts one connection a turn from a listener. A turn of a busy node takes milliseconds, so the
-last of a hundred new clients would wait for a hundred of them. So after each such connection the listener
-accepts all others that wait.
+The event loop accepts only one connection per turn from a listener. A turn of a busy node takes milliseconds,
+so the last of a hundred new clients would wait a hundred turns. Whenever the loop accepts a connection, the
+listener therefore accepts all other waiting connections.
 
-Under overload, clients that time out reconnect. Setting them all up would leave no time for requests, and in
-order of arrival each would have timed out again. So a node that sheds load opens only the newest few.
+Under overload, clients that time out reconnect. Setting up all their connections would leave no time for
+requests, and in FIFO order each client would have timed out again. So a node that sheds load opens only the
+newest few (LIFO).
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class Listener:
         self._add(server)
 
     async def share(self, port: SharedPort) -> None:
-        """Listen on a port together with other processes, too. Raises OSError."""
+        """Also listen on a port that is shared with other processes. Raises OSError."""
         loop = asyncio.get_running_loop()
         for bound in port.sockets():
             self._add(await loop.create_server(self._accept_waiting, sock=bound, backlog=_BACKLOG))
@@ -86,13 +87,13 @@ class Listener:
     def keep_alive(self, seconds: int) -> None:
         """Set TCP keepalive for future connections; 0 turns it off."""
         self._keep_alive_s = seconds
-        for one in self._sockets:
-            set_keepalive(one, seconds)
+        for listener in self._sockets:
+            set_keepalive(listener, seconds)
 
     def close(self) -> None:
         """Take no more connections."""
-        for one in self._sockets:
-            one.close()
+        for listener in self._sockets:
+            listener.close()
         self._sockets = []
         self._is_closed = True
         for server in self._servers:

@@ -1,4 +1,4 @@
-"""Log-ins of clients: by the secret of the nodes, or as a user with a password or a token.
+"""Authenticates RESP and HTTP clients, by the cluster secret or by a user's password or token.
 
 Passwords are stored as scrypt hashes, which take about 250 ms in a thread. The process remembers a correct
 password by a fast keyed hash, so many clients that reconnect at once cost only one scrypt hash. Tokens have
@@ -73,9 +73,9 @@ class Logins:
     """Authenticates clients, and stores the credentials of users.
 
     Args:
-        secret: The nodes' shared secret, which grants all rights. With None, every client has all rights.
+        secret: The cluster secret, which grants all permissions. With None, every client has them all.
         old_secret: A second valid secret, while ``secret`` replaces it.
-        stamp: Returns a stamp for a change, higher than all earlier ones.
+        stamp: Returns a timestamp for a change, higher than all earlier ones.
         durable: Waits until the write with a ticket is as durable as the sync mode promises.
         changing: ``Membership.changing``.
         compute: Runs long computations beside the event loop, as ``Worker.compute``.
@@ -130,14 +130,14 @@ class Logins:
         """Whether clients must log in."""
         return self._secret is not None
 
-    def is_secret(self, given: bytes) -> bool:
-        """Whether ``given`` is the nodes' secret. The comparison takes constant time."""
+    def is_secret(self, candidate: bytes) -> bool:
+        """Whether ``candidate`` is the nodes' secret. The comparison takes constant time."""
         if self._secret is None:
             return False
-        if self._old_secret is not None and hmac.compare_digest(given, self._old_secret):
+        if self._old_secret is not None and hmac.compare_digest(candidate, self._old_secret):
             self._old.add()
             return True
-        return hmac.compare_digest(given, self._secret)
+        return hmac.compare_digest(candidate, self._secret)
 
     async def log_in(self, given: bytes, password: bytes, address: str) -> User | None:
         """The user with this name and password, or None if either is wrong.
@@ -148,22 +148,22 @@ class Logins:
             Overloaded: Too many log-ins wait.
         """
         name = given.decode("latin-1") if _NAME.fullmatch(given) else ""
-        who = name, address.rpartition(":")[0]
-        failing = self._failing.get(who)
+        client_key = name, address.rpartition(":")[0]
+        failing = self._failing.get(client_key)
         if failing is None and (user := self._known(name, password)) is not None:
             self._succeeded.add()
             return user
-        attempt = name, who[1] if failing else "", self._fast_hash(password)
+        attempt = name, client_key[1] if failing else "", self._fast_hash(password)
         if (running := self._running.get(attempt)) is None:
-            running = self._running[attempt] = asyncio.ensure_future(self._attempt(who, password))
+            running = self._running[attempt] = asyncio.ensure_future(self._attempt(client_key, password))
             running.add_done_callback(lambda task: self._running.pop(attempt))
         # The clients of one application all give the same password, and share one attempt.
         user = await asyncio.shield(running)
-        self._record_attempt(who, user is not None)
+        self._record_attempt(client_key, user is not None)
         return user
 
-    async def _attempt(self, who: tuple[str, str], password: bytes) -> User | None:
-        name, failing = who[0], self._failing.get(who)
+    async def _attempt(self, client_key: tuple[str, str], password: bytes) -> User | None:
+        name, failing = client_key[0], self._failing.get(client_key)
         if self._waiting >= _WAITING_MAX or (failing and failing.waiting >= _WAITING_PER_CLIENT_MAX):
             raise Overloaded("too many log-ins at once; try again")
         self._waiting += 1
@@ -200,10 +200,10 @@ class Logins:
         if name == OPERATOR.name:
             return OPERATOR if self.is_secret(password) else None
         account = self.users.account(name) if self.wanted else None
-        known = self._remembered.get(name)
-        if account is None or known is None or known[0] != account.password:
+        cached = self._remembered.get(name)
+        if account is None or cached is None or cached[0] != account.password:
             return None
-        return self.users.user(name) if hmac.compare_digest(known[1], self._fast_hash(password)) else None
+        return self.users.user(name) if hmac.compare_digest(cached[1], self._fast_hash(password)) else None
 
     async def _check(self, name: str, password: bytes) -> User | None:
         if name == OPERATOR.name or not self.wanted:
@@ -213,33 +213,38 @@ class Logins:
             if (user := self._known(name, password)) is not None:
                 return user
             account = self.users.account(name)
-            kept = account.password if account is not None else b""
-            salt, count = kept[:_SALT_BYTES] or bytes(_SALT_BYTES), kept[_SALT_BYTES + _KEY_BYTES :]
-            passes = count[0] if count else 1 if kept else _PASSES
-            is_right = hmac.compare_digest(salt + await self._slow(password, salt, passes) + count, kept)
+            stored_hash = account.password if account is not None else b""
+            salt, count = (
+                stored_hash[:_SALT_BYTES] or bytes(_SALT_BYTES),
+                stored_hash[_SALT_BYTES + _KEY_BYTES :],
+            )
+            passes = count[0] if count else 1 if stored_hash else _PASSES
+            is_correct = hmac.compare_digest(
+                salt + await self._slow(password, salt, passes) + count, stored_hash
+            )
             if passes < _PASSES:
                 # An unknown name must take as long as a known one.
                 await self._slow(password, salt, _PASSES - passes)
-        if not is_right or self.users.account(name) is not account:
+        if not is_correct or self.users.account(name) is not account:
             return None
-        self._remembered[name] = kept, self._fast_hash(password)
+        self._remembered[name] = stored_hash, self._fast_hash(password)
         return self.users.user(name)
 
-    def _record_attempt(self, who: tuple[str, str], is_good: bool) -> None:
-        (self._succeeded if is_good else self._failed).add()
+    def _record_attempt(self, client_key: tuple[str, str], succeeded: bool) -> None:
+        (self._succeeded if succeeded else self._failed).add()
         now_ms = self._clock.monotonic_ns() // 1_000_000
         while self._failing:
             first = next(iter(self._failing.values()))
             if now_ms - first.last_ms < _FORGET_MS and len(self._failing) < _FAILING_MAX:
                 break
             self._failing.popitem(last=False)
-        if is_good:
-            self._failing.pop(who, None)
+        if succeeded:
+            self._failing.pop(client_key, None)
             return
-        failing = self._failing.setdefault(who, _FailedLogins())
+        failing = self._failing.setdefault(client_key, _FailedLogins())
         failing.count += 1
         failing.last_ms = now_ms
-        self._failing.move_to_end(who)
+        self._failing.move_to_end(client_key)
 
     # Credentials.
 
@@ -269,7 +274,7 @@ class Logins:
         await self._durable(self.users.change(known, self._stamp(), changes))
 
     def changing(self, name: str) -> AbstractAsyncContextManager[None]:
-        """Exchange a user's record with the other nodes, before and after a block that changes it."""
+        """Synchronize a user's record with the other nodes, before and after a block that changes it."""
         return self._changing(self.users, name.encode())
 
     def draw(self) -> tuple[str, bytes]:

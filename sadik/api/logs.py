@@ -1,10 +1,13 @@
-"""Log lines on standard error, one for each event, as text or JSON. The last ones are kept for the overview.
+"""Logging to standard error, one line per event, as text or JSON.
 
-Other nodes, clients and timers can cause a line again and again, for as long as they like. A warning is
-written when it first comes, and then once a minute with the number of those that were left out.
+The most recent lines are kept for the cluster overview.
+
+Repeated lines are rate-limited, because other nodes, clients and timers can trigger the same line
+indefinitely. A warning is written the first time, and then once per minute with the number of suppressed
+repetitions.
 
 Clients, peers and files also control parts of a line's text. Both formats escape every unprintable character,
-so no text can send commands to a terminal or begin a line of its own.
+so no text can send commands to a terminal or forge a line of its own.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ _SAME_SUBJECT_MS: Final = 2000
 Two nodes that dial each other at once see each other go down and return.
 """
 
-# Counts and durations, and the port that a client's system has chosen for one connection.
+# Matches the parts that are ignored when lines are compared: counts, durations and ephemeral ports.
 _VARYING: Final = re.compile(r"(?<![^\s(])\d+(?:\.\d+)?(?=[\s,;:)]|\Z)|(?<=:)(?:3[2-9]|[4-6]\d)\d{3}(?!\d)")
 
 

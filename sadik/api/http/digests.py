@@ -1,8 +1,8 @@
 """Checks the digests that a client sends with a body, so that a damaged body is not stored.
 
-``Content-Digest`` and ``Repr-Digest`` (RFC 9530), ``Digest`` (RFC 3230) and ``Content-MD5`` mean the same
-here, as bodies are neither encoded nor parts. Algorithms that are not known are passed over, as those
-standards say.
+``Content-Digest`` and ``Repr-Digest`` (RFC 9530), ``Digest`` (RFC 3230) and ``Content-MD5`` are equivalent
+here, because bodies are never content-encoded or partial. Unknown algorithms are ignored, as those standards
+require.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The answer to ``explain=1``.
+"""Builds the JSON response to ``explain=1``, which shows a key's placement and each replica's state.
 
-Ids and stamps are hexadecimal text, because uint64 exceeds the numbers of many JSON readers.
+Ids and timestamps are hexadecimal strings, because many JSON parsers cannot represent a uint64.
 """
 
 from __future__ import annotations
@@ -11,33 +11,33 @@ from sadik.features.keyspace.messages import KeyExplanation, ReplicaView
 
 
 def document(explanation: KeyExplanation) -> dict[str, object]:
-    """The explanation as JSON. Only the keys of exact buckets have the member ``exact``."""
-    found: dict[str, object] = explanation._asdict() | {
+    """Convert the explanation to JSON. The member "exact" exists only in strongly consistent buckets."""
+    result: dict[str, object] = explanation._asdict() | {
         "bucket": escape(explanation.bucket),
         "key": escape(explanation.key),
         "token": f"{explanation.token:016x}",
-        "replicas": [_replica(one) for one in explanation.replicas],
+        "replicas": [_replica(replica) for replica in explanation.replicas],
     }
-    del found["exact"]
-    if (ownership := explanation.exact) is not None:
-        found["exact"] = {
-            "owner": ownership.owner or None,
-            "ballot": _ballot(ownership.ballot),
-            "voters": [[voter.node for voter in one] for one in ownership.voters],
+    del result["exact"]
+    if (leadership := explanation.exact) is not None:
+        result["exact"] = {
+            "owner": leadership.owner or None,
+            "ballot": _ballot(leadership.ballot),
+            "voters": [[voter.node for voter in voter_set] for voter_set in leadership.voters],
         }
-    return found
+    return result
 
 
 def _replica(replica: ReplicaView) -> dict[str, object]:
     entries = [{"actor": f"{actor:016x}", "stamp": f"{stamp:016x}"} for actor, stamp in replica.entries]
-    found: dict[str, object] = replica._asdict() | {"entries": entries}
-    del found["exact"]
+    result: dict[str, object] = replica._asdict() | {"entries": entries}
+    del result["exact"]
     if (state := replica.exact) is not None:
-        found["exact"] = state._asdict() | {
+        result["exact"] = state._asdict() | {
             "promised": _ballot(state.promised),
             "position": {"ballot": _ballot(state.position.ballot), "stamp": f"{state.position.stamp:016x}"},
         }
-    return found
+    return result
 
 
 def _ballot(ballot: Ballot) -> dict[str, object]:

@@ -76,7 +76,7 @@ class HttpInstruments:
         return [self._seconds.labels(route.name.lower()) for route in Route if "{key}" in route.template]
 
     def refuse_connection(self) -> None:
-        """Count a connection for which there is no room."""
+        """Count a connection that was refused because of the connection limit."""
         self._refused.add()
         self._client_errors.add(Overloaded.code)
 

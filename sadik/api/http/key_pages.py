@@ -28,7 +28,7 @@ _SIZE_COMMANDS: Final = {
 
 
 async def answer(listing: BucketLister, run: CommandRunner, target: Target) -> dict[str, object]:
-    """The document that answers a request for keys.
+    """Build the JSON response to a request that lists keys.
 
     Raises:
         InvalidRequest: The query is invalid.
@@ -36,42 +36,46 @@ async def answer(listing: BucketLister, run: CommandRunner, target: Target) -> d
     """
     cursor, count, prefix, has_details = _query(target.query)
     keys: list[bytes] = []
-    looked, wanted = 0, count
+    scanned, scan_count = 0, count
     while True:
-        page = await listing.page(target.bucket, cursor, wanted)
+        page = await listing.page(target.bucket, cursor, scan_count)
         keys += [key for key in page.keys if key.startswith(prefix)]
-        cursor, looked = page.cursor, looked + max(len(page.keys), 1)
-        if not prefix or not cursor or len(keys) >= count or looked >= SEARCHED_KEYS_MAX:
+        cursor, scanned = page.cursor, scanned + max(len(page.keys), 1)
+        if not prefix or not cursor or len(keys) >= count or scanned >= SEARCHED_KEYS_MAX:
             break
         # Scan only as many keys as should fill the page, so that it is not much longer than requested.
-        rate = len(keys) / looked
-        wanted = min(_SCANNED_MAX, 2 * wanted, int((count - len(keys)) / rate) + 1 if rate else _SCANNED_MAX)
+        match_rate = len(keys) / scanned
+        scan_count = min(
+            _SCANNED_MAX,
+            2 * scan_count,
+            int((count - len(keys)) / match_rate) + 1 if match_rate else _SCANNED_MAX,
+        )
     document: dict[str, object] = {"cursor": str(cursor) if cursor else None}
     if has_details:
-        found = await _details(run, target.bucket, keys)
-        keys = [key for key in keys if key in found]
-        document["details"] = [found[key] for key in keys]
+        details = await _details(run, target.bucket, keys)
+        keys = [key for key in keys if key in details]
+        document["details"] = [details[key] for key in keys]
     return {"keys": [escape(key) for key in keys]} | document
 
 
 def _query(query: bytes) -> tuple[int, int, bytes, bool]:
-    given = {"cursor": "0", "count": str(COUNT_DEFAULT), "prefix": "", "details": "0"}
+    parameters = {"cursor": "0", "count": str(COUNT_DEFAULT), "prefix": "", "details": "0"}
     seen: set[str] = set()
     for name, text in parse_query(query):
-        if name not in given or name in seen:
+        if name not in parameters or name in seen:
             raise InvalidRequest("keys are listed with cursor, count, prefix and details, each at most once")
         seen.add(name)
-        given[name] = text
+        parameters[name] = text
     for name in ("cursor", "count"):
-        text = given[name]
+        text = parameters[name]
         if not (text.isascii() and text.isdigit()) or len(text) > 19:
             raise InvalidRequest(f"{name} is a number, or the cursor of the page before")
-    count = int(given["count"])
+    count = int(parameters["count"])
     if not 1 <= count <= COUNT_MAX:
         raise InvalidRequest(f"count must be 1 to {COUNT_MAX}, not {count}")
-    if given["details"] not in ("0", "1"):
+    if parameters["details"] not in ("0", "1"):
         raise InvalidRequest("details is 1 or 0")
-    return int(given["cursor"]), count, given["prefix"].encode(), given["details"] == "1"
+    return int(parameters["cursor"]), count, parameters["prefix"].encode(), parameters["details"] == "1"
 
 
 async def _details(run: CommandRunner, bucket: bytes, keys: list[bytes]) -> dict[bytes, dict[str, object]]:

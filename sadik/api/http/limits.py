@@ -1,4 +1,4 @@
-"""Every limit of the HTTP server, with its reason. A client that reaches one gets an answer."""
+"""The limits of the HTTP server and their reasons. A client that reaches one gets an error response."""
 
 from __future__ import annotations
 

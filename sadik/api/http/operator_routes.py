@@ -1,7 +1,9 @@
-"""Operator commands over HTTP: members, layout, moves of data, hints and repair, as JSON documents.
+"""Operator commands over HTTP: members, layout, rebalancing, hints and repair, as JSON documents.
 
-They work before the node is ready to serve data. A body must be declared as JSON: any web page can make a
-browser send other bodies to this node, but a browser asks the node first before it sends JSON for a page.
+``application.py`` dispatches to this module. The routes work even before the node is ready to serve data.
+
+A body must be declared as JSON, which prevents cross-site request forgery: any web page can make a browser
+send other content types to this node, but JSON requires a CORS preflight request.
 """
 
 from __future__ import annotations
@@ -113,7 +115,7 @@ async def answer(
     user: User,
     query: bytes = b"",
 ) -> Mapping[str, Any]:
-    """The document that answers a request for one of the operator routes.
+    """Run the request for an operator route, and return the JSON response.
 
     Raises:
         ProblemError: 404 without an administration, 409 for a command that the state of the cluster forbids.
@@ -218,7 +220,7 @@ def decode(body: bytes, kind: type[_BodyT]) -> _BodyT:
 
 @contextmanager
 def conflicts() -> Iterator[None]:
-    """Answer 409 where a well-formed command is refused: it assumes another state of the cluster."""
+    """Turn ``InvalidRequest`` into 409: the command is well-formed, but the cluster's state forbids it."""
     try:
         yield
     except InvalidRequest as refused:

@@ -32,13 +32,13 @@ class StaticFile(NamedTuple):
 
 
 def _files() -> dict[str, StaticFile]:
-    found = {}
+    files = {}
     for path in Path(__file__).with_name("dashboard").iterdir():
         kind = _TYPES.get(path.name[path.name.rfind(".") :])
         if kind is not None:
             body = path.read_bytes()
-            found[path.name] = StaticFile(body, kind, f'"{blake2b(body, digest_size=8).hexdigest()}"')
-    return found
+            files[path.name] = StaticFile(body, kind, f'"{blake2b(body, digest_size=8).hexdigest()}"')
+    return files
 
 
 FILES: Final = _files()
@@ -59,14 +59,14 @@ _AUTHORITY: Final = re.compile(r"[\w.:\[\]-]{1,255}\Z", re.ASCII)
 
 def render_text(version: str, ready: bool, status: Mapping[str, object], host: str | None) -> bytes:
     """The start page as text for a terminal. ``host`` is the address that the client has used."""
-    # A terminal would obey control characters in names that others have chosen.
-    facts = "".join(
+    # Replace control characters, because names come from other users and a terminal would execute them.
+    status_lines = "".join(
         "".join(c if c.isprintable() else "?" for c in f"{name}: {text}") + "\n"
         for name, text in _flatten(status)
     )
     links = "".join(f"  {path}\n" for path in _LINKS)
-    title, tour = _title(version, ready), _example_commands(host)
-    return f"{title}\n\nTry:\n{tour}\n\nSee also:\n{links}\n{facts}".encode(errors="replace")
+    title, examples = _title(version, ready), _example_commands(host)
+    return f"{title}\n\nTry:\n{examples}\n\nSee also:\n{links}\n{status_lines}".encode(errors="replace")
 
 
 def _title(version: str, ready: bool) -> str:
@@ -78,9 +78,9 @@ def _example_commands(host: str | None) -> str:
     return f"  curl -X PUT --data-binary hello {address}\n  curl -i {address}"
 
 
-def _flatten(facts: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, str]]:
-    for name, fact in facts.items():
-        if isinstance(fact, Mapping):
-            yield from _flatten(fact, f"{prefix}{name}.")
+def _flatten(document: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, str]]:
+    for name, value in document.items():
+        if isinstance(value, Mapping):
+            yield from _flatten(value, f"{prefix}{name}.")
         else:
-            yield f"{prefix}{name}", str(fact)
+            yield f"{prefix}{name}", str(value)

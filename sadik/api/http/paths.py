@@ -1,10 +1,9 @@
-"""Parses a request target into route, bucket and key, and percent-encodes names for answers.
+"""Parses a request target into route, bucket and key, and percent-encodes names for responses.
 
-Buckets and keys are any bytes. The target is taken as it came in, split at ``/`` first and percent-decoded
-once after, so that ``%2F``, ``%00`` and ``%FF`` arrive as the bytes they stand for (a path decoded by a
-library loses them). Everything behind the bucket is the key: a bare ``/`` in it is part of the key, ``+`` is
-a plus sign, and nothing is normalised. In JSON, names appear percent-encoded, ready to be put into a
-path.
+Buckets and keys are arbitrary bytes. The raw target is first split at ``/`` and then percent-decoded once, so
+that ``%2F``, ``%00`` and ``%FF`` arrive as the bytes that they encode (a path decoded by a library loses
+them). Everything after the bucket is the key: a bare ``/`` is part of the key, ``+`` is a plus sign, and
+nothing is normalised. In JSON, names appear percent-encoded, ready for use in a path.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ _ABSOLUTE: Final = re.compile(rb"https?://[^/?#]*", re.IGNORECASE)
 _PARAMETERS_MAX: Final = 16
 
 
-def _read(right: Right) -> dict[str, Right]:
-    return {"GET": right, "HEAD": right}
+def _read(permission: Right) -> dict[str, Right]:
+    return {"GET": permission, "HEAD": permission}
 
 
 _ANY_USER_READS: Final = _read(Right.ANYONE)
@@ -35,7 +34,7 @@ _KEY: Final = _read(Right.READ) | {"DELETE": Right.WRITE}
 
 
 class Route(Enum):
-    """A route: its path template, and the right that each of its methods needs."""
+    """A route: its path template, and the permission that each of its methods requires."""
 
     INDEX = ("/", _ANY_USER_READS)
     DASHBOARD = ("/dashboard/{file}", _read(Right.STRANGER))
@@ -89,7 +88,7 @@ OF_DATA: Final = (
     *(Route.LINES, Route.KEYS, Route.VALUE),
     *(Route.COUNTER, Route.SET, Route.HASH, Route.SORTED_SET, Route.LIST),
 )
-"""Routes whose requests count against limits of users and buckets."""
+"""Routes whose requests count against the quotas of users and buckets."""
 
 
 class Target(NamedTuple):
@@ -135,21 +134,21 @@ def resolve(target: bytes) -> Target:
     if (route := _FIXED_ROUTES.get(path)) is not None:
         return Target(route, b"", b"", query)
     prefix = path[: path.find(b"/", len(b"/v1/")) + 1]
-    if (of_key := _KEY_ROUTES.get(prefix)) is not None:
+    if (key_route := _KEY_ROUTES.get(prefix)) is not None:
         raw_bucket, slash, raw_key = path[len(prefix) :].partition(b"/")
-        if slash or (raw_bucket and of_key is Route.VALUE):
+        if slash or (raw_bucket and key_route is Route.VALUE):
             bucket = _name(raw_bucket, "bucket", BUCKET_BYTES_MAX)
             if not slash:
                 return Target(Route.KEYS, bucket, b"", query)
             if not raw_key:
                 raise InvalidRequest(f"the key is empty; {Route.KEYS.template} without a last / lists keys")
-            return Target(of_key, bucket, _name(raw_key, "key", KEY_BYTES_MAX), query)
+            return Target(key_route, bucket, _name(raw_key, "key", KEY_BYTES_MAX), query)
     elif path.startswith(_DASHBOARD):
         return Target(Route.DASHBOARD, b"", path[len(_DASHBOARD) :], query)
-    elif (of_bucket := _BUCKET_ROUTES.get(prefix)) is not None:
+    elif (bucket_route := _BUCKET_ROUTES.get(prefix)) is not None:
         raw_bucket = path[len(prefix) :]
         if raw_bucket and b"/" not in raw_bucket:
-            return Target(of_bucket, _name(raw_bucket, "bucket", BUCKET_BYTES_MAX), b"", query)
+            return Target(bucket_route, _name(raw_bucket, "bucket", BUCKET_BYTES_MAX), b"", query)
     detail = f"no such path; a value is at {Route.VALUE.template}, and / and /openapi.json name the others"
     raise ProblemError(404, "NOROUTE", detail)
 

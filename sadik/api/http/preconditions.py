@@ -1,4 +1,4 @@
-"""Entity tags, and the conditions that name them (RFC 9110, 13)."""
+"""Entity tags (ETags) and conditional requests with ``If-Match`` and ``If-None-Match`` (RFC 9110, 13)."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ _VERSION_TAG: Final = re.compile(r'"([0-9a-f]{32})(?:-json)?"')
 
 
 def version_tag(version: bytes, form: str = "one") -> str:
-    """The entity tag of a value in an exact bucket. A write takes the tag of either form."""
+    """Return the ETag of a value in a strongly consistent bucket. Writes accept the tag of either form."""
     return f'"{version.hex()}{"-json" if form == "json" else ""}"'
 
 
-def tag_of(found: ReadOutcome, form: str, *, is_exact: bool) -> str:
+def tag_of(outcome: ReadOutcome, form: str, *, is_exact: bool) -> str:
     """The entity tag of the values that a read has found."""
     if is_exact:
-        return version_tag(found.version, form)
-    return entity_tag(found.siblings, form, found.version + (found.context if form == "json" else b""))
+        return version_tag(outcome.version, form)
+    return entity_tag(outcome.siblings, form, outcome.version + (outcome.context if form == "json" else b""))
 
 
 def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
@@ -49,7 +49,7 @@ def is_unchanged(request: web.BaseRequest, headers: Mapping[str, str]) -> bool:
 
 
 def check_write(request: web.BaseRequest, *, is_value: bool, is_exact: bool) -> None:
-    """Raise ``InvalidRequest`` for a condition that a write cannot keep."""
+    """Raise ``InvalidRequest`` if a write has a precondition that cannot be guaranteed."""
     for name in (*_TAG_HEADERS, *_TIME_HEADERS):
         if name not in request.headers or (is_exact and name in _TAG_HEADERS):
             continue
@@ -63,17 +63,17 @@ def check_write(request: web.BaseRequest, *, is_value: bool, is_exact: bool) -> 
 
 def condition_of(request: web.BaseRequest) -> Condition | None:
     """The condition of a write. Raises ``InvalidRequest`` for a header that lists no entity tags."""
-    given = [name for name in _TAG_HEADERS if name in request.headers]
-    for name in given:
+    present = [name for name in _TAG_HEADERS if name in request.headers]
+    for name in present:
         # A misspelt If-None-Match would match nothing, and the write would replace any value.
         text = _text(request, name)
         if text != "*" and (not _TAG.search(text) or _TAG.sub("", text).strip(", \t")):
             raise InvalidRequest(f"{name} is * or a list of entity tags, each in double quotes")
-    if not given:
+    if not present:
         return None
-    weakly = {tag.removeprefix("W/") for tag in _tags(request, "If-None-Match")}
-    one_of = _versions(_tags(request, "If-Match")) if "If-Match" in given else None
-    return Condition(one_of, _versions(weakly))
+    none_of = {tag.removeprefix("W/") for tag in _tags(request, "If-None-Match")}
+    one_of = _versions(_tags(request, "If-Match")) if "If-Match" in present else None
+    return Condition(one_of, _versions(none_of))
 
 
 def _text(request: web.BaseRequest, name: str) -> str:
@@ -82,12 +82,12 @@ def _text(request: web.BaseRequest, name: str) -> str:
 
 def _tags(request: web.BaseRequest, name: str) -> set[str]:
     """The tags that a condition lists, or ``*``."""
-    given = _text(request, name)
-    return {"*"} if given == "*" else set(_TAG.findall(given))
+    text = _text(request, name)
+    return {"*"} if text == "*" else set(_TAG.findall(text))
 
 
 def _versions(tags: set[str]) -> tuple[bytes, ...]:
-    """The versions that some tags name. Weak and foreign tags name none."""
+    """Return the versions that the ETags encode. Weak tags and tags of another format are ignored."""
     if "*" in tags:
         return (ANY,)
-    return tuple(bytes.fromhex(found[1]) for tag in sorted(tags) if (found := _VERSION_TAG.fullmatch(tag)))
+    return tuple(bytes.fromhex(match[1]) for tag in sorted(tags) if (match := _VERSION_TAG.fullmatch(tag)))

@@ -1,8 +1,8 @@
-"""Connections on which ``/health`` and ``/ready`` are answered, and nothing else.
+"""Minimal connections that serve only the health probes ``/health`` and ``/ready``.
 
-Service managers restart a node that does not answer probes, so clients must not crowd probes out. A client
-gets such a connection while the HTTP server is at its connection limit. So does every client of ``--probe``,
-which needs no certificate.
+Service managers restart a node that does not answer probes, so ordinary clients must not crowd probes out.
+While the HTTP server is at its connection limit, each new client gets such a connection. So does every client
+of the ``--probe`` port, which needs no certificate.
 """
 
 from __future__ import annotations
@@ -51,28 +51,28 @@ class Probes:
     def answer(self, head: bytes) -> bytes:
         """The answer to the bytes received so far; empty if more bytes are needed."""
         line, has_line, _ = head.partition(b"\n")
-        asked = _REQUEST.fullmatch(line)
-        if (has_line and not asked) or len(head) > _HEAD_BYTES_MAX:
+        match = _REQUEST.fullmatch(line)
+        if (has_line and not match) or len(head) > _HEAD_BYTES_MAX:
             return self.refuse()
-        if asked is None or not _HEAD_END.search(head):
+        if match is None or not _HEAD_END.search(head):
             return b""
-        if asked[2] == b"ready" and not self._is_ready():
+        if match[2] == b"ready" and not self._is_ready():
             answer = answer_of(loading())
         else:
-            body = b'{"status":"ok"}' if asked[2] == b"health" else b'{"status":"ready"}'
+            body = b'{"status":"ok"}' if match[2] == b"health" else b'{"status":"ready"}'
             answer = (
                 b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n"
                 b"Cache-Control: no-cache\r\nConnection: close\r\n\r\n%s" % (len(body), body)
             )
         end = answer.index(b"\r\n\r\n") + 4
-        return answer[:end] if asked[1] == b"HEAD" else answer
+        return answer[:end] if match[1] == b"HEAD" else answer
 
 
 class ProbeConnection(asyncio.Protocol):
     """A connection that answers one request, and then closes.
 
-    A socket that is closed while bytes of its client are unread is reset, and the client loses the answer. So
-    this side is closed first, and further input is dropped until the client closes the other.
+    Closing a socket with unread input resets it, and the client loses the response. So the connection is
+    half-closed first, and further input is dropped until the client closes its side.
     """
 
     def __init__(self, probes: Probes) -> None:

@@ -1,9 +1,12 @@
-"""Errors as HTTP answers: a status and a problem document (RFC 9457).
+"""Converts errors to HTTP responses: a status and a problem document (RFC 9457).
 
-Members beyond the standard's: ``code``, the stable word of the error; for requests that reached the cluster
-``outcome`` (``refused``: surely nothing was changed; ``unknown``: a write may have been applied); where a
-quorum was missed ``required``, ``received`` and ``replicas`` (each replica's reason); beyond a limit on
-requests ``retry_after_ms``.
+The document has these members in addition to the standard ones:
+
+* ``code``: the error's stable code.
+* ``outcome``, for requests that reached the cluster: "refused" if certainly nothing was changed, or "unknown"
+  if a write may have been applied.
+* ``required``, ``received`` and ``replicas`` (each replica's reason), if a quorum was missed.
+* ``retry_after_ms``, if a rate limit was exceeded.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ class ProblemError(SadikError):
     Attributes:
         members: Further members of the document.
         headers: Further headers of the answer.
-        close: The connection cannot go on, for example because the body was not read.
+        close: The connection must be closed, for example because the body was not read.
     """
 
     def __init__(
@@ -83,13 +86,13 @@ class ProblemError(SadikError):
         self.close = close
 
 
-def loading(trouble: str = "") -> ProblemError:
+def loading(reason: str = "") -> ProblemError:
     """The 503 error while default quorums cannot be met: after a start, or with too many nodes down.
 
     Args:
-        trouble: The reason why clients should ask other nodes, if that is the cause.
+        reason: The reason why clients should ask other nodes, if that is the cause.
     """
-    detail = trouble or (
+    detail = reason or (
         "the node cannot serve data: too few nodes of the layout are up, or none is in it yet "
         "(`sadik ring` shows them, `sadik join` plans to add one)"
     )
@@ -104,7 +107,7 @@ def busy(detail: str, *, close: bool = False) -> ProblemError:
 
 
 def from_error(error: BaseException, *, writing: bool) -> ProblemError:
-    """The problem for any exception that a request has met.
+    """Convert any exception that a request has raised to a ``ProblemError``.
 
     Args:
         writing: The request was a write, so an unforeseen error leaves its outcome unknown.

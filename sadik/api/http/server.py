@@ -134,7 +134,7 @@ class HttpServer:
         return listener.address
 
     async def share(self, port: SharedPort, probe: SharedPort | None) -> None:
-        """Listen on the ports that all processes of the node share, too. Raises OSError."""
+        """Also listen on the ports that all processes of the node share. Raises OSError."""
         await self._listeners[0].share(port)
         if probe is not None:
             self._listeners.append(Listener(lambda: ProbeConnection(self._probes)))

@@ -1,4 +1,4 @@
-"""The route of ``sadik record``, and how a request for a value becomes a line of a trace."""
+"""The HTTP route behind ``sadik record``, and the conversion of value requests to trace entries."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from sadik.errors import InvalidRequest
 
 
 def answer(tracer: Tracer | None, target: Target, method: str, body: bytes) -> TracePiece | None:
-    """Begin a trace, read a piece of it, or drop it. A drop has no document.
+    """Start a trace (POST), read a piece of it (GET), or drop it (DELETE, which returns None).
 
     Raises:
         ProblemError: 404 without a tracer, 409 if another trace is recorded.
@@ -24,20 +24,20 @@ def answer(tracer: Tracer | None, target: Target, method: str, body: bytes) -> T
     if tracer is None:
         raise ProblemError(404, "NOCLUSTER", "this server records no traces")
     names = {"POST": (), "DELETE": ("trace",)}.get(method, ("trace", "offset"))
-    given = dict(parse_query(target.query))
-    if set(given) != set(names):
+    parameters = dict(parse_query(target.query))
+    if set(parameters) != set(names):
         raise InvalidRequest(f"{target.route.template} takes {', '.join(names) or 'no parameters'} here")
     if method == "POST":
         order = decode_document(body or b"{}", TraceOrder, "this is not what is taken here")
         with conflicts():
             return tracer.begin(order)
     if method == "DELETE":
-        tracer.drop(given["trace"])
+        tracer.drop(parameters["trace"])
         return None
-    offset = given["offset"]
+    offset = parameters["offset"]
     if not (offset.isascii() and offset.isdigit() and len(offset) < 19):
         raise InvalidRequest("offset is a whole number")
-    return tracer.read(given["trace"], int(offset))
+    return tracer.read(parameters["trace"], int(offset))
 
 
 def traced_request(

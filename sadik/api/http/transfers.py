@@ -1,8 +1,8 @@
 """Transfer of request and response bodies, with limits on size, memory and time.
 
-All bodies being received or sent count against one budget of bytes, taken as they arrive and given back when
-the request ends. A client that announces much and sends nothing holds nothing; many big bodies together are
-refused with 503 before they fill the memory.
+All bodies that are being received or sent count against one budget of bytes. Bytes are reserved as they
+arrive and released when the request ends, so a client that announces a large body and sends nothing reserves
+nothing. Many concurrent large bodies are refused with 503 before they exhaust the memory.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class ByteBudget:
 
 
 class Reservation:
-    """One request's part of the budget; the end of its ``with`` block gives everything back.
+    """One request's share of the budget, which is released at the end of its ``with`` block.
 
     Attributes:
         document: The request's body, if that is a small document.

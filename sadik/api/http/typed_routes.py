@@ -1,7 +1,7 @@
 """Counters and collections over HTTP. Each request becomes Redis commands, and their replies become JSON.
 
-Names and values are any bytes, and JSON has text only. So they are UTF-8 text, or with ``encoding=base64``
-all of them are base64, in the query, the body and the answer.
+Names and values are arbitrary bytes, but JSON has only text. They are therefore treated as UTF-8, unless the
+request has ``encoding=base64``. Then all of them are base64, in the query, the body and the response.
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ class _RequestedKey:
     # Names and values.
 
     def raw(self, text: str) -> bytes:
-        """The bytes that a text of the request stands for."""
+        """Decode a name or value of the request to bytes."""
         if not self._is_base64:
             return text.encode()
         try:
@@ -217,7 +217,7 @@ class _RequestedKey:
     # Commands.
 
     async def ask(self, *commands: Sequence[bytes]) -> list[Any]:
-        """Replies to commands, each given without the key; the first error is raised."""
+        """Run commands on the key, which is inserted after each command's name. Raises the first error."""
         replies = await self.replies(commands)
         for reply in replies:
             if isinstance(reply, ErrorReply):
@@ -258,10 +258,10 @@ class _RequestedKey:
             ProblemError: A command has failed after others were applied.
         """
         ttl_ms = self.number("ttl_ms", 0, 1, 1 << 48)
-        wanted = [command for command in commands if len(command) > 1]
-        if not wanted:
+        non_empty = [command for command in commands if len(command) > 1]
+        if not non_empty:
             raise InvalidRequest("the document asks for nothing")
-        replies = await self.replies(wanted)
+        replies = await self.replies(non_empty)
         failed = [reply for reply in replies if isinstance(reply, ErrorReply)]
         if ttl_ms and len(failed) < len(replies):
             # The expiry is set only after a write, because the key may have another type.
@@ -273,8 +273,8 @@ class _RequestedKey:
                 problem.detail += "; other parts of the document were applied"
                 problem.members["outcome"] = "unknown"
             raise problem
-        found = iter(replies)
-        return [next(found) if len(command) > 1 else None for command in commands]
+        remaining = iter(replies)
+        return [next(remaining) if len(command) > 1 else None for command in commands]
 
     async def delete(self) -> None:
         """Delete the key, unless its type belongs to another route."""
@@ -301,7 +301,7 @@ async def wrong_type(run: CommandRunner, target: Target) -> ProblemError:
     if kind == b"stream":
         detail = "the key holds a stream, which only Redis clients read"
         return ProblemError(409, "WRONGTYPE", detail, members={"outcome": "refused", "holds": "stream"})
-    route = next((one for one, name in TYPES.items() if name == kind != b"string"), Route.VALUE)
+    route = next((candidate for candidate, name in TYPES.items() if name == kind != b"string"), Route.VALUE)
     path = route.template.format(bucket=escape(target.bucket), key=escape(target.key))
     holds = kind.decode()
     members = {"outcome": "refused", "holds": holds, "path": path}
@@ -316,7 +316,7 @@ async def _read_counter(key: _RequestedKey) -> dict[str, object]:
     key.query()
     document, (text,) = await key.read([b"GET"])
     if text is None:
-        # Another client has made the key between the two commands.
+        # Another client has created the key between the two commands.
         raise ProblemError(404, "NOTFOUND", "the key does not exist")
     value = _number_of(text)
     if value is None:
@@ -337,8 +337,8 @@ async def _change_counter(key: _RequestedKey, body: bytes) -> dict[str, object]:
 async def _read_set(key: _RequestedKey) -> dict[str, object]:
     key.query("member", "cursor", "count", "encoding")
     if names := key.names("member"):
-        document, (found,) = await key.read([b"SMISMEMBER", *names])
-        members = [name for name, is_member in zip(names, found, strict=True) if is_member]
+        document, (flags,) = await key.read([b"SMISMEMBER", *names])
+        members = [name for name, is_member in zip(names, flags, strict=True) if is_member]
     else:
         document, (size, (cursor, members)) = await key.read([b"SCARD"], key.page(b"SSCAN"))
         document |= {"size": size, "cursor": _cursor(cursor)}
@@ -392,8 +392,8 @@ async def _read_sorted_set(key: _RequestedKey) -> dict[str, object]:
         rank = b"ZREVRANK" if reverse else b"ZRANK"
         document, (scores, *ranks) = await key.read([b"ZMSCORE", *names], *([rank, name] for name in names))
         members = [
-            {"member": key.text(name), "score": _score(score), "rank": place}
-            for name, score, place in zip(names, scores, ranks, strict=True)
+            {"member": key.text(name), "score": _score(score), "rank": position}
+            for name, score, position in zip(names, scores, ranks, strict=True)
             if score is not None
         ]
         return {"members": members} | document
@@ -430,7 +430,11 @@ async def _read_list(key: _RequestedKey) -> dict[str, object]:
     last = min(first + count - 1, _NUMBER_MAX)
     document, (size, elements) = await key.read([b"LLEN"], [b"LRANGE", b"%d" % first, b"%d" % last])
     cursor = str(first + count) if first + count < size else None
-    return {"elements": [key.text(one) for one in elements], "size": size, "cursor": cursor} | document
+    return {
+        "elements": [key.text(element) for element in elements],
+        "size": size,
+        "cursor": cursor,
+    } | document
 
 
 async def _change_list(key: _RequestedKey, body: bytes) -> dict[str, object]:
@@ -453,9 +457,9 @@ async def _change_list(key: _RequestedKey, body: bytes) -> dict[str, object]:
 def _popped(key: _RequestedKey, elements: list[bytes]) -> dict[str, object]:
     """The answer with popped elements. Binary ones become base64, because an error would lose them."""
     try:
-        return {"popped": [key.text(one) for one in elements]}
+        return {"popped": [key.text(element) for element in elements]}
     except ProblemError:
-        return {"popped": [base64.b64encode(one).decode() for one in elements], "encoding": "base64"}
+        return {"popped": [base64.b64encode(element).decode() for element in elements], "encoding": "base64"}
 
 
 # Numbers and documents.
@@ -486,9 +490,9 @@ def _score(score: float) -> Score:
 def _number_of(reply: int | bytes | None) -> int | float | None:
     """A counter's reply as a number; None if the reply is not a number."""
     with suppress(ValueError):
-        whole = int(0 if reply is None else reply)
-        if abs(whole) <= _NUMBER_MAX + 1:
-            return whole
+        integer = int(0 if reply is None else reply)
+        if abs(integer) <= _NUMBER_MAX + 1:
+            return integer
     with suppress(ValueError):
         number = float(0 if reply is None else reply)
         return number if math.isfinite(number) else None

@@ -1,7 +1,7 @@
-"""Users over HTTP: a list, and one order that adds, changes or removes a user.
+"""User management over HTTP: listing users, and one request type that adds, changes or removes a user.
 
-Patterns of buckets are percent-encoded as all names are, apart from the ``*`` at their end. Only the answer
-to the request that creates a password or a token shows it.
+Bucket patterns are percent-encoded like all names, except for a trailing ``*``. A generated password or token
+appears only in the response to the request that creates it.
 """
 
 from __future__ import annotations
@@ -68,24 +68,24 @@ async def answer(logins: Logins, body: bytes) -> dict[str, Any]:
                 "this node has no secret, so everybody may do everything: start all nodes with --secret-file"
             )
     # Hashing a password takes long, so it comes before the user's record is read.
-    changes, drawn = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
+    changes, generated = ({}, {}) if order.action == "remove" else await _changes_of(logins, order)
     async with logins.changing(order.name):
-        known = logins.users.account(order.name)
+        existing = logins.users.account(order.name)
         with conflicts():
-            if order.action == "add" and known is not None:
+            if order.action == "add" and existing is not None:
                 raise InvalidRequest(f"there is a user {order.name!r} already")
-            if order.action != "add" and known is None:
+            if order.action != "add" and existing is None:
                 raise InvalidRequest(f"there is no user {order.name!r}")
         if order.action == "remove":
             await logins.store(Account(order.name, 0, removed=True))
             return {"name": order.name, "removed": True}
-        account = msgspec.structs.replace(known or Account(order.name, 0), **changes)
-        await (logins.store(account) if known is None else logins.change(known, changes))
-    return {**_user_document(account, None), **drawn}
+        account = msgspec.structs.replace(existing or Account(order.name, 0), **changes)
+        await (logins.store(account) if existing is None else logins.change(existing, changes))
+    return {**_user_document(account, None), **generated}
 
 
 async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the fields of ``Account`` that an order sets, and the credentials that were drawn for it."""
+    """Return the fields of ``Account`` that the request sets, and the credentials generated for it."""
     changes: dict[str, Any] = {}
     for name in _FIELDS:
         if (patterns := getattr(order, name)) is not None:
@@ -94,18 +94,20 @@ async def _changes_of(logins: Logins, order: UserOrder) -> tuple[dict[str, Any],
         if (limit := getattr(order, name)) is not msgspec.UNSET:
             check_limit(name, limit)
             changes[name] = limit or 0
-    drawn, password = {}, order.password
+    generated, password = {}, order.password
     if password is None and (order.new_password or order.action == "add"):
-        password = drawn["password"] = logins.draw()[0]
+        password = generated["password"] = logins.draw()[0]
     if password is not None:
         changes["password"] = await logins.keep_password(password.encode())
     if order.new_token:
-        drawn["token"], changes["token"] = logins.draw()
-    return changes, drawn
+        generated["token"], changes["token"] = logins.draw()
+    return changes, generated
 
 
 def _user_document(account: Account, quotas: Quotas | None) -> dict[str, Any]:
-    patterns = {name: [quote_from_bytes(one, safe="*") for one in getattr(account, name)] for name in _FIELDS}
+    patterns = {
+        name: [quote_from_bytes(pattern, safe="*") for pattern in getattr(account, name)] for name in _FIELDS
+    }
     document = {"name": account.name, **patterns, "has_token": bool(account.token)}
     document |= {name: limit for name in _LIMITS if (limit := getattr(account, name))}
     return document if quotas is None else document | quotas.use(b"u" + account.name.encode())

@@ -1,4 +1,8 @@
-"""Routes about one node. The process that is asked answers for all processes of its node."""
+"""Serves node-wide HTTP routes on a multi-process node.
+
+The process that receives the request queries the other processes of its node and merges their results.
+Requests about members and layout run at the first process.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ def _layout_handlers(administration: Administration) -> dict[str, Callable[..., 
 
 
 def serve(administration: Administration, about: StatusDocuments, registry: Registry) -> None:
-    """Register the handlers by which other processes of the node ask this one."""
+    """Register the handlers for requests from the other processes of this node."""
     processes = administration.processes
     for name, handler in _layout_handlers(administration).items():
         processes.serve(name, handler)
@@ -55,8 +59,9 @@ def serve(administration: Administration, about: StatusDocuments, registry: Regi
 async def steer(administration: Administration, name: str, *arguments: object) -> Document:
     """Run a request about members or layout at the node's first process.
 
-    An operator's requests may each reach another process. A commit must not miss the change that was staged
-    just before, and only the first process of a founder may commit the first layout.
+    Each of an operator's requests may reach a different process. A commit must not miss the change that was
+    staged just before, and only the first process of the node that bootstrapped the cluster may commit the
+    first layout.
     """
     if administration.processes.names():
         result = administration.processes.at_first(name, *arguments, wait_ms=_COMMIT_MS)
@@ -95,7 +100,7 @@ async def hints(administration: Administration) -> Document:
 
 
 async def wait_hints(administration: Administration, timeout_ms: int) -> Document:
-    """Wait for the present hints of all processes. Raises Unavailable after the time."""
+    """Wait until all processes have delivered their current hints. Raises Unavailable on timeout."""
     own, others = await asyncio.gather(
         administration.wait_hints(timeout_ms),
         administration.processes.ask("wait_hints", timeout_ms, wait_ms=timeout_ms),
@@ -104,19 +109,19 @@ async def wait_hints(administration: Administration, timeout_ms: int) -> Documen
 
 
 async def repair(administration: Administration, partition: int | None) -> Document:
-    """Let all processes compare their replicas."""
+    """Start anti-entropy in all processes."""
     own = administration.repair(partition)
     return whole_nodes.repair([own, *await administration.processes.ask("repair", partition)])
 
 
 async def repair_status(administration: Administration) -> Document:
-    """The progress of all processes."""
+    """Return the anti-entropy progress of all processes."""
     own = administration.repair_status()
     return whole_nodes.repair([own, *await administration.processes.ask("repair_status")])
 
 
 async def leave(administration: Administration) -> Document:
-    """Let all processes leave the cluster for good, if all of them may."""
+    """Make all processes leave the cluster permanently, after checking that each of them may."""
     administration.check_leave()
     await administration.processes.ask("check_leave")
     await administration.processes.ask("leave")
