@@ -92,7 +92,9 @@ def _storage(node: FullNode) -> MetricTable:
             "Unreadable records found. None of them was served.",
         ),
         "sadik_storage_detail": (
-            by_label("name", {name: one for name, one in statistics.details.items() if isinstance(one, int)}),
+            by_label(
+                "name", {name: value for name, value in statistics.details.items() if isinstance(value, int)}
+            ),
             "More figures of the storage engine, by name.",
         ),
     }
@@ -102,11 +104,11 @@ def _queues(node: FullNode) -> MetricTable:
     queues = longest_queues(node)
     return {
         "sadik_longest_queue_elements": (
-            max([one.length for one in queues], default=0),
+            max([queue.length for queue in queues], default=0),
             "Length of the longest list or stream in memory.",
         ),
         "sadik_greatest_group_lag_entries": (
-            max([group.lag for one in queues for group in one.groups], default=0),
+            max([group.lag for queue in queues for group in queue.groups], default=0),
             "The most entries that a consumer group of the longest streams has not read.",
         ),
     }

@@ -1,7 +1,7 @@
-"""Events of the cluster in words, made from the lines of the nodes' logs.
+"""Builds the overview's list of cluster events from the nodes' log lines.
 
-Lines about waits and reads are left out, and lines of the audit log become sentences. The lines are read as
-text, so those of nodes of earlier versions are understood, too.
+Lines about waits and reads are omitted, and audit log lines are rewritten as sentences. The lines are parsed
+as text, so those of nodes that run earlier versions are understood too.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ def in_words(line: str) -> str:
     if down := _DOWN.match(line):
         return down[1]
     if audit := _AUDIT.match(line):
-        given: dict[str, Any] = {}
+        arguments: dict[str, Any] = {}
         # A long line has been cut.
         with suppress(ValueError):
-            given = json.loads(audit["given"])
-        text = _change(audit["change"].partition("?")[0], given)
+            arguments = json.loads(audit["given"])
+        text = _change(audit["change"].partition("?")[0], arguments)
         by = f" by {audit['user']}" if audit["user"] not in (None, "default") else ""
         return f"{text}{by}{' (outcome unknown)' * (audit['outcome'] == 'unknown')}" if text else ""
     return _in_singular(line)
@@ -79,16 +79,16 @@ def _in_singular(line: str) -> str:
     return line[: count.start()] + count[1] + rest
 
 
-def _change(change: str, given: Mapping[str, Any]) -> str:
+def _change(change: str, arguments: Mapping[str, Any]) -> str:
     if change.startswith(("PUT /v1/buckets/", "PATCH /v1/buckets/")):
         return f"bucket {unquote(change.rpartition('/')[2])} was reconfigured"
     if change == "POST /v1/users":
-        user = f"user {given['name']}" if "name" in given else "a user"
-        return f"{user} was {_USERS.get(given.get('action', ''), 'changed')}"
+        user = f"user {arguments['name']}" if "name" in arguments else "a user"
+        return f"{user} was {_USERS.get(arguments.get('action', ''), 'changed')}"
     if change == "FLUSHDB":
-        return f"bucket {', '.join(given.get('buckets', []))} was flushed"
+        return f"bucket {', '.join(arguments.get('buckets', []))} was flushed"
     try:
-        return _CHANGES.get(change, change).format_map(given)
+        return _CHANGES.get(change, change).format_map(arguments)
     except KeyError:
         return change
 
@@ -99,7 +99,7 @@ def events_of(logs: Mapping[NodeId, tuple[int, Iterable[LogEvent]]]) -> list[dic
     Args:
         logs: For each node, the lead of its clock in milliseconds, and its events.
     """
-    found: list[dict[str, Any]] = []
+    merged: list[dict[str, Any]] = []
     newest: dict[str, dict[str, Any]] = {}
     for time_ms, node, level, text in sorted(
         (event.time_ms - ahead_ms, node, event.level, text)
@@ -107,10 +107,10 @@ def events_of(logs: Mapping[NodeId, tuple[int, Iterable[LogEvent]]]) -> list[dic
         for event in events
         if (text := in_words(event.text))
     ):
-        known = newest.get(text)
-        if known and time_ms - known["time_ms"] < _SAME_EVENT_MS and node not in known["nodes"]:
-            known["nodes"].append(node)
+        previous = newest.get(text)
+        if previous and time_ms - previous["time_ms"] < _SAME_EVENT_MS and node not in previous["nodes"]:
+            previous["nodes"].append(node)
             continue
         newest[text] = {"time_ms": time_ms, "level": level, "text": text, "nodes": [node]}
-        found.append(newest[text])
-    return found[: -EVENTS_MAX - 1 : -1]
+        merged.append(newest[text])
+    return merged[: -EVENTS_MAX - 1 : -1]

@@ -93,8 +93,8 @@ class FileAccessCheck:
 
     def _check(self) -> None:
         began_ns = self._clock.monotonic_ns()
-        found = inaccessible_files(self._config.data_directory, self._config.storage.engine)
-        self._paths = list(islice(found, 2))
+        inaccessible = inaccessible_files(self._config.data_directory, self._config.storage.engine)
+        self._paths = list(islice(inaccessible, 2))
         self._cold_reads.check_probe()
         took_ns = self._clock.monotonic_ns() - began_ns
         self._due_ns = began_ns + min(_INTERVAL_FACTOR * took_ns, _INTERVAL_MAX_NS)
@@ -108,17 +108,17 @@ class FileAccessCheck:
 def file_access_findings(paths: Mapping[NodeId, Sequence[str]]) -> Findings:
     """Report each node once, given the inaccessible paths of each process."""
     by_node: dict[str, list[str]] = {}
-    for process, found in paths.items():
-        by_node.setdefault(node_of(process), []).extend(found)
-    for name, found in by_node.items():
-        if found:
-            more = " and other files" if len(found) > 1 else ""
-            text = f"Node {name} would fail to restart: it has no permission to open {found[0]}{more}"
+    for process, inaccessible in paths.items():
+        by_node.setdefault(node_of(process), []).extend(inaccessible)
+    for name, inaccessible in by_node.items():
+        if inaccessible:
+            more = " and other files" if len(inaccessible) > 1 else ""
+            text = f"Node {name} would fail to restart: it has no permission to open {inaccessible[0]}{more}"
             yield "warning", text, PERMISSIONS_ADVICE
 
 
 def probe_findings(problems: Mapping[NodeId, ProbeProblem | None]) -> Findings:
-    """Report each node once that cannot tell which of its records are in the page cache."""
+    """Report, once per node, the nodes that cannot tell which of their records are in the page cache."""
     by_node = {node_of(process): problem for process, problem in problems.items() if problem}
     for name, (cause, advice) in by_node.items():
         yield "warning", f"Disk reads block all clients of node {name}, because {cause}", advice

@@ -42,7 +42,7 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
 
     Args:
         buckets: One bucket of each kind: its properties and its name. Without any the defaults count.
-    Cost: 0.1 ms for each kind and 1024 partitions; the first look at a view takes what ``View.targets`` does.
+    Cost: 0.1 ms per kind and 1024 partitions. The first call for a view also pays for ``View.targets``.
     """
     partitions = view.layout.partitions
     is_missing, is_short = np.zeros((2, partitions), dtype=np.bool_)
@@ -52,23 +52,23 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
         if not targets.n:
             return DataHealth(without_quorum=partitions, reads_refused=1.0, writes_refused=1.0)
         refused: list[list[_Flags]] = []
-        for one in filter(None, (targets, targets.also)):
-            needs = quorum_sizes_of(properties, None, one.n)
-            is_missing |= one.live_primaries < one.n
+        for side in filter(None, (targets, targets.also)):
+            needs = quorum_sizes_of(properties, None, side.n)
+            is_missing |= side.live_primaries < side.n
             refused.append([])
             for need, primaries in ((needs.r, needs.pr), (needs.w, needs.pw)):
-                too_few = one.live_primaries < primaries
-                is_short |= selection.lacks_quorum(one, need, with_fallbacks=False) | too_few
-                refused[-1].append(selection.lacks_quorum(one, need) | too_few)
-        # Reads ask one side of a move, and writes both.
+                too_few = side.live_primaries < primaries
+                is_short |= selection.lacks_quorum(side, need, with_fallbacks=False) | too_few
+                refused[-1].append(selection.lacks_quorum(side, need) | too_few)
+        # During rebalancing, reads need a quorum of one replica set, and writes of both the old and the new.
         reads.append(refused[0][0].mean())
-        writes.append(np.logical_or.reduce([one[1] for one in refused]).mean())
-    without = int(is_short.sum())
-    whole = int((~is_missing & ~is_short).sum())
+        writes.append(np.logical_or.reduce([side_refusals[1] for side_refusals in refused]).mean())
+    without_quorum = int(is_short.sum())
+    with_all = int((~is_missing & ~is_short).sum())
     return DataHealth(
-        whole,
-        partitions - whole - without,
-        without,
+        with_all,
+        partitions - with_all - without_quorum,
+        without_quorum,
         round(float(np.mean(reads)), 4),
         round(float(np.mean(writes)), 4),
     )
@@ -76,9 +76,9 @@ def health_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> 
 
 def live_replicas_of(view: View, buckets: Iterable[tuple[BucketProperties, bytes]]) -> tuple[int, int] | None:
     """The number of a key's replicas that are up, and its N. None unless both are the same for all keys."""
-    found = set()
+    counts = set()
     for properties, name in list(buckets) or [(BucketProperties(), b"")]:
         targets = view.targets(properties.n, name)
         for side in filter(None, (targets, targets.also)):
-            found |= {(int(up), side.n) for up in (side.live_primaries.min(), side.live_primaries.max())}
-    return found.pop() if len(found) == 1 and targets.n else None
+            counts |= {(int(up), side.n) for up in (side.live_primaries.min(), side.live_primaries.max())}
+    return counts.pop() if len(counts) == 1 and targets.n else None

@@ -1,10 +1,11 @@
-"""The last hour of the whole cluster, which every node keeps.
+"""The cluster's request history of the last hour, for the dashboard's charts. Every node keeps a copy.
 
-A node counts its own requests, and sends the counts to all other nodes every ten seconds. Each node adds up
-the counts. So the history of a dead node survives, and any node shows it without asking. A node that starts
-fetches the history from others.
+Time is divided into *steps* of ten seconds. Each node counts its own requests, and at the end of a step sends
+the counts to all other nodes (STEP). Each node adds up the counts that it receives. So the history of a dead
+node survives, and any node can show it without a request. A restarted node fetches the history from its peers
+(HISTORY). *Marks* annotate the charts with node failures, recoveries and layout changes.
 
-The hour is a fixed array of 55 KB. It costs a node one message of 60 bytes to each other in ten seconds.
+The history is a fixed array of 55 KB. Each node sends one 60-byte message to each other node per step.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class HistorySample(Packed, frozen=True):
 
 
 class ChartMark(Packed, frozen=True):
-    """An event that explains a bend of the curves.
+    """An event that is marked on the charts, because it may explain a change in the curves.
 
     Attributes:
         name: The node's name, or the layout's version.
@@ -90,7 +91,7 @@ class RecentHistory:
         self._node = node
         self._clock = clock
         self._sampler = sampler
-        # The row of a step is at its number modulo the length; ``_numbers`` says whose row it is.
+        # A ring buffer, indexed by step number modulo its length. ``_numbers`` holds each row's step number.
         self._numbers: Rows = np.zeros(_ROWS, dtype=np.int64)
         self._rows: Rows = np.zeros((_ROWS, _COLUMNS), dtype=np.int64)
         self._marks: deque[ChartMark] = deque(maxlen=MARKS_MAX)
@@ -121,7 +122,7 @@ class RecentHistory:
             number,
             failed - failed_before,
             self._node.hints.statistics().present,
-            [one - before for one, before in zip(times, times_before, strict=True)],
+            [count - before for count, before in zip(times, times_before, strict=True)],
         )
         self._add(step)
         payload, others = encode(step), self._others()
@@ -168,7 +169,7 @@ class RecentHistory:
         return [node for node in sorted(members.present() - {members.me}) if self._node.peers.is_up(node)]
 
     def _compare(self, view: View) -> None:
-        """Mark nodes that went down or came back, and a new layout."""
+        """Add marks for nodes that went down or came back, and for a new layout, since the previous view."""
         before, self._view = self._view, view
         if before is None or before is view:
             return
@@ -189,11 +190,11 @@ class RecentHistory:
 
     def _row(self, number: int) -> Rows:
         """The row of a step, empty if it is a new one."""
-        place = number % _ROWS
-        if self._numbers[place] != number:
-            self._numbers[place] = number
-            self._rows[place] = 0
-        row: Rows = self._rows[place]
+        index = number % _ROWS
+        if self._numbers[index] != number:
+            self._numbers[index] = number
+            self._rows[index] = 0
+        row: Rows = self._rows[index]
         return row
 
     def _add(self, step: HistorySample) -> None:
@@ -227,12 +228,14 @@ class RecentHistory:
     def _merge_history(self, hour: Hour) -> None:
         """Merge another node's history: its marks, and the steps for which it has more samples."""
         now = self._current_step()
-        for number, *theirs in hour.steps:
-            if now - _ROWS < number < now and theirs[_NODES] > (row := self._row(number))[_NODES]:
-                row[:] = theirs
+        for number, *remote_row in hour.steps:
+            if now - _ROWS < number < now and remote_row[_NODES] > (row := self._row(number))[_NODES]:
+                row[:] = remote_row
         known = {(mark.kind, mark.name, mark.time_ms // STEP_MS) for mark in self._marks}
-        news = [one for one in hour.marks if (one.kind, one.name, one.time_ms // STEP_MS) not in known]
-        self._marks = deque(sorted([*self._marks, *news], key=lambda one: one.time_ms), MARKS_MAX)
+        new_marks = [
+            mark for mark in hour.marks if (mark.kind, mark.name, mark.time_ms // STEP_MS) not in known
+        ]
+        self._marks = deque(sorted([*self._marks, *new_marks], key=lambda mark: mark.time_ms), MARKS_MAX)
 
 
 def percentile_ms(times: Rows, share: float) -> npt.NDArray[np.float64]:
@@ -241,11 +244,13 @@ def percentile_ms(times: Rows, share: float) -> npt.NDArray[np.float64]:
     The result for a row without requests is meaningless.
     """
     edges = np.log([SECONDS[0] / 2, *SECONDS, 2 * SECONDS[-1]])
-    above = np.cumsum(times, axis=1)
-    wanted = share * above[:, -1:]
-    place = (above < wanted).sum(axis=1)
+    cumulative = np.cumsum(times, axis=1)
+    rank = share * cumulative[:, -1:]
+    index = (cumulative < rank).sum(axis=1)
     rows = np.arange(len(times))
-    inside = times[rows, place]
-    part = (wanted[:, 0] - above[rows, place] + inside) / np.maximum(inside, 1)
-    found: npt.NDArray[np.float64] = 1000 * np.exp(edges[place] + part * (edges[place + 1] - edges[place]))
-    return found.round(3)
+    inside = times[rows, index]
+    fraction = (rank[:, 0] - cumulative[rows, index] + inside) / np.maximum(inside, 1)
+    result_ms: npt.NDArray[np.float64] = 1000 * np.exp(
+        edges[index] + fraction * (edges[index + 1] - edges[index])
+    )
+    return result_ms.round(3)

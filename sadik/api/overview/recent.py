@@ -26,7 +26,7 @@ class RecentLoad(msgspec.Struct, frozen=True):
 
     Attributes:
         cpu: Share of one core that the process uses.
-        requests_s: Requests of clients a second.
+        requests_s: Client requests per second.
         latencies: Number of requests in each range of durations (``SECONDS``).
         history: Requests in each second of the last minute, the oldest first.
         missed: Operations in the last minute whose quorum did not answer in time.
@@ -116,23 +116,25 @@ class CounterSampler:
 
     def counts(self) -> tuple[Sequence[int], int]:
         """The latency histogram and the number of failed requests, from the start to the latest sample."""
-        look = self._samples[-1]
-        return look.latencies, sum(count for code, count in look.errors.items() if cause_of(code) == CLUSTER)
+        sample = self._samples[-1]
+        return sample.latencies, sum(
+            count for code, count in sample.errors.items() if cause_of(code) == CLUSTER
+        )
 
     def recent(self) -> RecentLoad:
-        """The figures of the last minute, up to the latest sample."""
-        looks = list(self._samples)
-        if len(looks) < 2:
+        """The load statistics of the last minute, up to the latest sample."""
+        samples = list(self._samples)
+        if len(samples) < 2:
             return RecentLoad()
-        first, now = looks[0], looks[-1]
-        before = looks[max(0, len(looks) - 1 - RATE_SAMPLES)]
-        latencies = [one - other for one, other in zip(now.latencies, before.latencies, strict=True)]
+        first, now = samples[0], samples[-1]
+        before = samples[max(0, len(samples) - 1 - RATE_SAMPLES)]
+        latencies = [count - earlier for count, earlier in zip(now.latencies, before.latencies, strict=True)]
         seconds = max(now.at_ns - before.at_ns, 1) / 1e9
         return RecentLoad(
             cpu=round((now.cpu_s - before.cpu_s) / seconds, 4),
             requests_s=round((now.requests - before.requests) / seconds, 1),
             latencies=latencies,
-            history=[look.per_second for look in looks[1:]],
+            history=[sample.per_second for sample in samples[1:]],
             missed=now.missed - first.missed,
             refused=now.refused - first.refused,
             errors=dict(Counter(now.errors) - Counter(first.errors)),

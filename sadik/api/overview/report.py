@@ -1,4 +1,4 @@
-"""A node's report on itself, for the overview."""
+"""``NodeReport``: the status that a node reports about itself for the cluster overview."""
 
 from __future__ import annotations
 
@@ -77,26 +77,26 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         build: The digest of its sources; empty from earlier versions.
         started_ms: When its process began to serve.
         disk_free_bytes, disk_size_bytes: None without a disk.
-        clock_ahead_ms: How far the clock that stamps writes is ahead of the wall clock.
+        clock_ahead_ms: How far the hybrid logical clock is ahead of the wall clock.
         sibling_keys, siblings_max: Keys held here with more than one live value, and the most of one key.
-        read_repairs: Replicas that reads have found wrong since the start.
+        read_repairs: Number of replicas that read repair has found out of date since the start.
         status, hints, repair: The answers of the node's routes with these names.
-        moves: Its part of the move of data that goes on, or of the last one.
+        moves: Its part in the current rebalancing, or in the last one.
         reads, stale_reads: Reads coordinated since the start, and those that missed a write.
         replica_times: By operation, how long replicas have taken since the start, as ``REPLICA_SECONDS``.
         events: The last lines of its log, the oldest first.
         open_files, open_files_max: Connections count, too; 0 where the system does not tell.
-        losses: The exact partitions that it has salvaged in the last day.
+        losses: The strongly consistent partitions that it has salvaged in the last day.
         keys: The number of stored keys, by the N of their buckets; None from earlier versions.
         round_trips_ms: The median round trip to each site; empty if there is only one site.
-        backlog: The writes that it owes to each other site.
+        backlog: The writes that it has yet to replicate to each other site.
         is_open: Other machines reach it, and it has no secret.
         certificate_ends_ms: None without TLS.
         resp_cluster, resp_cluster_is_local: ``ClusterPort.address``, or empty, and ``ClusterPort.is_local``.
         health: Availability of the data as this node sees it; None from earlier versions.
         processes_wait: The reason why the node does not have the wanted number of processes yet, or empty.
-        exact: Its part in each exact bucket.
-        together: Its largest replicas of buckets that are together.
+        exact: Its roles in each strongly consistent bucket.
+        together: Its largest replicas of single-partition buckets.
         live_replicas: The replicas of a key that are up, and its N, if both are the same for all keys.
         oversized: The first keys whose siblings it cannot send to other nodes.
         conversions: The conversions that it drives.
@@ -200,7 +200,9 @@ def report(
         recent=sampler.recent(),
         reads=sum(instruments.read_seconds.counts),
         stale_reads=instruments.stale_reads.value,
-        replica_times={one: list(instruments.replicas.labels(one).counts) for one in OPERATIONS},
+        replica_times={
+            operation: list(instruments.replicas.labels(operation).counts) for operation in OPERATIONS
+        },
         events=list(events),
         buckets=largest_buckets(node),
         queues=longest_queues(node),
@@ -227,7 +229,7 @@ def report(
         health=health_of(node.members.view, sample_buckets(node.buckets).items()),
         live_replicas=live_replicas_of(node.members.view, sample_buckets(node.buckets).items()),
         processes_wait=node.administration.processes.waits,
-        exact=[summarize_roles(one) for one in node.exact.buckets.values()],
+        exact=[summarize_roles(bucket) for bucket in node.exact.buckets.values()],
         losses=losses_of(node.exact.buckets.values()),
     )
 
@@ -236,8 +238,8 @@ def _round_trips_ms(node: FullNode) -> dict[str, float]:
     zones = node.members.view.layout.zones
     if len({*zones.values()}) < 2:
         return {}
-    found = round_trips(node.transport.statistics(), zones)
-    return {site: round(time_ns / 1e6, 3) for site, time_ns in found.items()}
+    times_ns = round_trips(node.transport.statistics(), zones)
+    return {site: round(time_ns / 1e6, 3) for site, time_ns in times_ns.items()}
 
 
 def _is_open(config: NodeConfig) -> bool:
@@ -252,4 +254,4 @@ def _shares(node: FullNode) -> list[BucketShare]:
         if node.members.me in view.owners(partition, bucket.properties.n, bucket.name):
             size = engine.count_bytes(bucket.space) + engine.count_bytes(bucket.space | ELEMENTS)
             shares.append(BucketShare(bucket.name, partition, engine.count(bucket.space), size))
-    return sorted(shares, key=lambda one: (-one.size, one.bucket))[:TOGETHER_MAX]
+    return sorted(shares, key=lambda share: (-share.size, share.bucket))[:TOGETHER_MAX]

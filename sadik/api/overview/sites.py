@@ -1,4 +1,4 @@
-"""Sites in the overview: their round trips, the writes that they still owe each other, and their problems."""
+"""Sites in the overview: their round-trip times, their replication backlogs, and their problems."""
 
 from __future__ import annotations
 
@@ -21,18 +21,20 @@ def sites_of(zones: Mapping[NodeId, str], reports: Mapping[NodeId, NodeReport]) 
         zones, reports: The zones of all members, and the reports of those that answer.
     """
     sites = sorted({*zones.values()})
-    found = []
+    documents = []
     for site in sites if len(sites) > 1 else ():
-        inside = [one for name, one in reports.items() if zones[name] == site]
+        site_reports = [report for name, report in reports.items() if zones[name] == site]
         times_ms, backlog = {}, {}
         for other in sites:
-            if other != site and (times := [it for one in inside if (it := one.round_trips_ms.get(other))]):
+            if other != site and (
+                times := [time_ms for report in site_reports if (time_ms := report.round_trips_ms.get(other))]
+            ):
                 times_ms[other] = round(median(times), 3)
-            if owed := [one.backlog[other] for one in inside if other in one.backlog]:
-                writes, lag_ms = sum(one.writes for one in owed), max(one.lag_ms for one in owed)
+            if backlogs := [report.backlog[other] for report in site_reports if other in report.backlog]:
+                writes, lag_ms = sum(one.writes for one in backlogs), max(one.lag_ms for one in backlogs)
                 backlog[other] = {"writes": writes, "lag_ms": lag_ms}
-        found.append({"site": site, "round_trips_ms": times_ms, "backlog": backlog})
-    return found
+        documents.append({"site": site, "round_trips_ms": times_ms, "backlog": backlog})
+    return documents
 
 
 def site_findings(
@@ -40,20 +42,20 @@ def site_findings(
 ) -> Iterator[tuple[str, str, str]]:
     """Sites that lag, and nodes whose ``--zone`` differs from ``zones``, which are those of the layout."""
     for site in sites:
-        for other, owed in site["backlog"].items():
-            if owed["lag_ms"] > LAG_MS:
+        for other, backlog in site["backlog"].items():
+            if backlog["lag_ms"] > LAG_MS:
                 yield (
                     "warning",
-                    f"Replication from site {site['site']} to {other} lags by {duration(owed['lag_ms'])}, "
-                    f"with a backlog of {counted(owed['writes'], 'write')}",
+                    f"Replication from site {site['site']} to {other} lags by {duration(backlog['lag_ms'])}, "
+                    f"with a backlog of {counted(backlog['writes'], 'write')}",
                     f"Check the nodes of {other} and the link's bandwidth. If {site['site']} is lost now, so "
                     "are the writes that no other site has",
                 )
-    for one in nodes:
-        if (zone := zones.get(one["node"], one["zone"])) != one["zone"]:
+    for node in nodes:
+        if (zone := zones.get(node["node"], node["zone"])) != node["zone"]:
             yield (
                 "warning",
-                f"Node {one['node']} runs with --zone {one['zone']}, but the layout has it in zone {zone}",
+                f"Node {node['node']} runs with --zone {node['zone']}, but the layout has it in zone {zone}",
                 "Replicas and quorums follow the layout. To change the zone, remove the node with `sadik "
                 "leave`, commit, and add it again with `sadik join`",
             )

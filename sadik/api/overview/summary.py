@@ -21,51 +21,52 @@ from sadik.node.instruments import REPLICA_SECONDS
 from sadik.node.quorums.staleness import OPERATIONS, TimeHistogram, predict
 
 EXACT_SUMS: Final = ("owned", "ownerless", "behind")
-"""The counts of ``RoleSummary`` that a report shows, summed over all exact buckets."""
+"""The fields of ``RoleSummary`` that a report shows, summed over all strongly consistent buckets."""
 _PREDICTION_AGE_NS: Final = 60_000_000_000
 """A prediction is cached for this time. It takes milliseconds to compute, and changes slowly."""
 _PERCENTILES: Final = {"p50_ms": 0.5, "p99_ms": 0.99, "p999_ms": 0.999}
 
 
-def report_document(ahead_ms: int, one: NodeReport) -> dict[str, Any]:
+def report_document(ahead_ms: int, report: NodeReport) -> dict[str, Any]:
     """A node's report as a JSON document.
 
     Args:
         ahead_ms: How far the node's clock is ahead of the reader's.
     """
     return {
-        "version": one.version,
-        "build": one.build,
-        "started_ms": one.started_ms,
+        "version": report.version,
+        "build": report.build,
+        "started_ms": report.started_ms,
         "clock_offset_ms": ahead_ms,
-        "clock_ahead_ms": one.clock_ahead_ms,
-        "cpu": one.recent.cpu,
-        "memory_bytes": one.memory_bytes,
-        "tombstones": one.tombstones,
-        "disk_free_bytes": one.disk_free_bytes,
-        "disk_size_bytes": one.disk_size_bytes,
-        "open_files": one.open_files,
-        "open_files_max": one.open_files_max,
-        "limits_hit": one.limits_hit,
-        "bottlenecks": one.bottlenecks,
-        "is_open": one.is_open,
-        "is_terminating": one.is_terminating,
-        "certificate_ends_ms": one.certificate_ends_ms,
-        "resp_cluster": one.resp_cluster,
-        "resp_cluster_is_local": one.resp_cluster_is_local,
-        "requests": {"per_second": one.recent.requests_s, **percentiles([one.recent.latencies])},
-        "quorums": {"missed": one.recent.missed, "refused": one.recent.refused},
-        "errors": errors_of([one.recent.errors]),
-        "keys": sum(count for _, count in one.keys or ()),
-        "siblings": {"keys": one.sibling_keys, "most": one.siblings_max},
-        "health": one.health and one.health._asdict(),
-        "live_replicas": one.live_replicas and dict(zip(("up", "total"), one.live_replicas, strict=True)),
-        "read_repairs": one.read_repairs,
-        "status": one.status,
-        "hints": one.hints,
-        "repair": one.repair,
-        **({"processes_wait": one.processes_wait} if one.processes_wait else {}),
-        **({"exact": _exact(one)} if one.exact else {}),
+        "clock_ahead_ms": report.clock_ahead_ms,
+        "cpu": report.recent.cpu,
+        "memory_bytes": report.memory_bytes,
+        "tombstones": report.tombstones,
+        "disk_free_bytes": report.disk_free_bytes,
+        "disk_size_bytes": report.disk_size_bytes,
+        "open_files": report.open_files,
+        "open_files_max": report.open_files_max,
+        "limits_hit": report.limits_hit,
+        "bottlenecks": report.bottlenecks,
+        "is_open": report.is_open,
+        "is_terminating": report.is_terminating,
+        "certificate_ends_ms": report.certificate_ends_ms,
+        "resp_cluster": report.resp_cluster,
+        "resp_cluster_is_local": report.resp_cluster_is_local,
+        "requests": {"per_second": report.recent.requests_s, **percentiles([report.recent.latencies])},
+        "quorums": {"missed": report.recent.missed, "refused": report.recent.refused},
+        "errors": errors_of([report.recent.errors]),
+        "keys": sum(count for _, count in report.keys or ()),
+        "siblings": {"keys": report.sibling_keys, "most": report.siblings_max},
+        "health": report.health and report.health._asdict(),
+        "live_replicas": report.live_replicas
+        and dict(zip(("up", "total"), report.live_replicas, strict=True)),
+        "read_repairs": report.read_repairs,
+        "status": report.status,
+        "hints": report.hints,
+        "repair": report.repair,
+        **({"processes_wait": report.processes_wait} if report.processes_wait else {}),
+        **({"exact": _exact(report)} if report.exact else {}),
     }
 
 
@@ -76,44 +77,44 @@ def errors_of(counts: Iterable[Mapping[str, int]]) -> list[dict[str, Any]]:
     return [{"code": code, "cause": cause_of(code), "count": sums[code]} for code in codes]
 
 
-def _exact(one: NodeReport) -> dict[str, int]:
-    return {name: sum(getattr(standing, name) for standing in one.exact) for name in EXACT_SUMS}
+def _exact(report: NodeReport) -> dict[str, int]:
+    return {name: sum(getattr(roles, name) for roles in report.exact) for name in EXACT_SUMS}
 
 
 def exact_buckets(reports: Sequence[NodeReport], partitions: int) -> list[dict[str, Any]]:
-    """Each exact bucket, with the partitions that have no owner, and those that have lost data."""
-    lacking = without_majority((standing for one in reports for standing in one.exact), partitions)
-    found: dict[bytes, dict[str, Any]] = {
+    """List each strongly consistent bucket, with its partitions that have no leader or have lost data."""
+    lacking = without_majority((roles for report in reports for roles in report.exact), partitions)
+    documents: dict[bytes, dict[str, Any]] = {
         name: {"bucket": quote(name, safe=""), "without_majority": some} for name, some in lacking.items()
     }
-    for loss in [loss for one in reports for loss in one.losses if loss.bucket in found]:
-        document, kind = found[loss.bucket], "emptied" if loss.is_total else "salvaged"
+    for loss in [loss for report in reports for loss in report.losses if loss.bucket in documents]:
+        document, kind = documents[loss.bucket], "emptied" if loss.is_total else "salvaged"
         document[kind] = sorted({*document.get(kind, ()), *loss.partitions})
-    return list(found.values())
+    return list(documents.values())
 
 
 def total(reports: Sequence[NodeReport], keys: KeyCountEstimate) -> dict[str, Any]:
     """Requests, quorums, errors, keys, hints and siblings of all nodes."""
     # The histories may differ in length, so they are aligned at the newest second.
-    newest_first = zip_longest(*(reversed(one.recent.history) for one in reports), fillvalue=0.0)
+    newest_first = zip_longest(*(reversed(report.recent.history) for report in reports), fillvalue=0.0)
     return {
         "requests": {
-            "per_second": round(sum(one.recent.requests_s for one in reports), 1),
-            **percentiles([one.recent.latencies for one in reports]),
+            "per_second": round(sum(report.recent.requests_s for report in reports), 1),
+            **percentiles([report.recent.latencies for report in reports]),
             "history": [round(sum(second), 1) for second in newest_first][::-1],
         },
         "quorums": {
-            "missed": sum(one.recent.missed for one in reports),
-            "refused": sum(one.recent.refused for one in reports),
+            "missed": sum(report.recent.missed for report in reports),
+            "refused": sum(report.recent.refused for report in reports),
         },
-        "errors": errors_of(one.recent.errors for one in reports),
+        "errors": errors_of(report.recent.errors for report in reports),
         "keys": keys.total,
         "keys_are_all": keys.are_all,
-        "stored_bytes": sum(one.status["stored_bytes"] for one in reports),
-        "hints": sum(one.status["hints"] for one in reports),
+        "stored_bytes": sum(report.status["stored_bytes"] for report in reports),
+        "hints": sum(report.status["hints"] for report in reports),
         "siblings": {
-            "keys": math.ceil(sum(one.sibling_keys for one in reports) / keys.copies),
-            "most": max((one.siblings_max for one in reports), default=0),
+            "keys": math.ceil(sum(report.sibling_keys for report in reports) / keys.copies),
+            "most": max((report.siblings_max for report in reports), default=0),
         },
     }
 
@@ -126,28 +127,35 @@ class Predictions:
         self._cached: tuple[int, list[dict[str, float]]] = (0, [])
 
     def staleness(self, reports: Sequence[NodeReport], copies: int) -> dict[str, Any]:
-        reads = sum(one.reads for one in reports)
+        reads = sum(report.reads for report in reports)
         return {
             "reads": reads,
-            "observed": sum(one.stale_reads for one in reports) / reads if reads else None,
+            "observed": sum(report.stale_reads for report in reports) / reads if reads else None,
             "predicted": self._predicted(reports, copies),
         }
 
     def _predicted(self, reports: Sequence[NodeReport], copies: int) -> list[dict[str, float]]:
-        """Part of the reads right after a write that would miss it, for each R and W."""
+        """For each R and W, the predicted share of reads right after a write that would miss that write."""
         now_ns = self._clock.monotonic_ns()
-        made_ns, made = self._cached
-        if made and now_ns - made_ns < _PREDICTION_AGE_NS:
-            return made
-        taken = {
-            one: TimeHistogram(
-                REPLICA_SECONDS, _sum(REPLICA_SECONDS, [each.replica_times[one] for each in reports])
+        cached_ns, cached = self._cached
+        if cached and now_ns - cached_ns < _PREDICTION_AGE_NS:
+            return cached
+        latencies = {
+            operation: TimeHistogram(
+                REPLICA_SECONDS,
+                _sum(REPLICA_SECONDS, [report.replica_times[operation] for report in reports]),
             )
-            for one in OPERATIONS
+            for operation in OPERATIONS
         }
-        if sum(taken["read"].counts) and sum(taken["write"].counts):
-            found = predict(taken, copies)
-            self._cached = (now_ns, [{"r": one.r, "w": one.w, "stale": 1 - one.fresh[0]} for one in found])
+        if sum(latencies["read"].counts) and sum(latencies["write"].counts):
+            predictions = predict(latencies, copies)
+            self._cached = (
+                now_ns,
+                [
+                    {"r": prediction.r, "w": prediction.w, "stale": 1 - prediction.fresh[0]}
+                    for prediction in predictions
+                ],
+            )
         return self._cached[1]
 
 
@@ -162,8 +170,10 @@ def percentiles(latencies: Sequence[Sequence[int]]) -> Mapping[str, float | None
 
 def _sum(bounds: Sequence[float], histograms: Iterable[Sequence[int]]) -> list[int]:
     """The sum of some histograms. A histogram with other ranges, from another version, is left out."""
-    none = [0] * (len(bounds) + 1)
+    zeros = [0] * (len(bounds) + 1)
     return [
         sum(column)
-        for column in zip(none, *(one for one in histograms if len(one) == len(none)), strict=True)
+        for column in zip(
+            zeros, *(histogram for histogram in histograms if len(histogram) == len(zeros)), strict=True
+        )
     ]

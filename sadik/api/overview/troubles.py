@@ -1,4 +1,7 @@
-"""Finds the problems of a cluster in the reports of its nodes, and gives advice for each."""
+"""Finds a cluster's health problems in the reports of its nodes, and gives advice for each.
+
+``overview.py`` calls ``troubles``. Each check yields *findings*: tuples of level, text and advice.
+"""
 
 from __future__ import annotations
 
@@ -112,12 +115,12 @@ def troubles(
         nodes: The nodes, as the overview lists them.
         moves: The answer of ``/v1/moves``.
         replicas: The number of replicas of each key.
-        exact: The exact buckets, as the overview lists them.
+        exact: The strongly consistent buckets, as the overview lists them.
         of_buckets: The result of ``buckets.findings``.
         leaving: The nodes of the previous layout, while their data is being rebalanced.
     """
-    reports = {one["node"]: one["report"] for one in nodes if one["report"] is not None}
-    found = [
+    reports = {node["node"]: node["report"] for node in nodes if node["report"] is not None}
+    findings = [
         *_missing_majorities(exact),
         *_losses(exact),
         *_missing_quorums(nodes, reports),
@@ -141,7 +144,7 @@ def troubles(
     ]
     if moves["waits_for"]:
         text = f"Rebalancing is blocked: {moves['waits_for']}"
-        found.append(
+        findings.append(
             (
                 "warning",
                 text,
@@ -149,16 +152,16 @@ def troubles(
                 "the nodes that it needs are lost, run `sadik plan --revert`, with --force if necessary",
             )
         )
-    found.sort(key=lambda one: one[0])
-    return [{"level": level, "text": text, "advice": advice} for level, text, advice in found]
+    findings.sort(key=lambda finding: finding[0])
+    return [{"level": level, "text": text, "advice": advice} for level, text, advice in findings]
 
 
-def _missing_majorities(exact: Sequence[Mapping[str, Any]]) -> Findings:
-    """Exact buckets without a majority. Buckets that lack the same partitions share one finding."""
+def _missing_majorities(strong_buckets: Sequence[Mapping[str, Any]]) -> Findings:
+    """Report strongly consistent buckets without a majority, grouped by the affected partitions."""
     names: dict[tuple[int, ...], list[str]] = {}
-    for one in exact:
-        if one["without_majority"]:
-            names.setdefault(tuple(one["without_majority"]), []).append(one["bucket"])
+    for bucket in strong_buckets:
+        if bucket["without_majority"]:
+            names.setdefault(tuple(bucket["without_majority"]), []).append(bucket["bucket"])
     for partitions, buckets in names.items():
         yield (
             "error",
@@ -169,39 +172,39 @@ def _missing_majorities(exact: Sequence[Mapping[str, Any]]) -> Findings:
         )
 
 
-def _losses(exact: Sequence[Mapping[str, Any]]) -> Findings:
-    for one in exact:
+def _losses(strong_buckets: Sequence[Mapping[str, Any]]) -> Findings:
+    for bucket in strong_buckets:
         for kind, what in (
             ("emptied", "has lost all keys in {} because no replica had a copy"),
             ("salvaged", "may have lost acknowledged writes in {} because a majority of replicas lost data"),
         ):
-            if kind in one:
+            if kind in bucket:
                 yield (
                     "warning",
-                    f"Strongly consistent bucket {one['bucket']} {what.format(_partitions(one[kind]))}",
+                    f"Strongly consistent bucket {bucket['bucket']} {what.format(_partitions(bucket[kind]))}",
                     "Locks may have been granted twice, and counters may repeat values. Advance those "
                     "counters, and recover other keys with `sadik restore`. This warning clears after a day",
                 )
 
 
 def _partitions(numbers: Sequence[int]) -> str:
-    shown = [str(number) for number in numbers[:_PARTITIONS_SHOWN]]
-    if more := len(numbers) - len(shown):
-        shown.append(f"{more} more")
-    return f"{plural(len(shown), 'partition', 'partitions')} {_listed(shown)}"
+    labels = [str(number) for number in numbers[:_PARTITIONS_SHOWN]]
+    if more := len(numbers) - len(labels):
+        labels.append(f"{more} more")
+    return f"{plural(len(labels), 'partition', 'partitions')} {_listed(labels)}"
 
 
 def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
-    in_layout = {one["node"] for one in nodes if one["in_layout"]}
+    in_layout = {node["node"] for node in nodes if node["in_layout"]}
     if not in_layout:
         # ``cluster_refusals`` reports a missing layout.
         counted_nodes = set()
     elif in_layout.isdisjoint(reports):
-        # No node of the layout answers, so the other nodes must tell what is refused.
+        # No node of the layout responds, so use the reports of the other nodes.
         counted_nodes = set(reports)
     else:
         counted_nodes = in_layout
-    refused = {name: _refused_shares(one) for name, one in reports.items() if name in counted_nodes}
+    refused = {name: _refused_shares(report) for name, report in reports.items() if name in counted_nodes}
     short = [name for name, shares in refused.items() if any(shares)]
     if short:
         reads, writes = (max(shares) for shares in zip(*refused.values(), strict=True))
@@ -211,54 +214,54 @@ def _missing_quorums(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, A
             f"{_refusal_sentence(reads, writes)}{through}: too few replicas are up",
             "Start the nodes that are down, or restore network connectivity. See `sadik members`",
         )
-    failed = [name for name, one in reports.items() if not one["status"]["writable"]]
+    failed = [name for name, report in reports.items() if not report["status"]["writable"]]
     if failed:
         yield (
             "error",
             f"{_nodes(failed)} {plural(len(failed), 'is', 'are')} rejecting writes after a disk failure",
             "Check the disk and the node's log, then restart the node",
         )
-    for name, one in reports.items():
-        if (trouble := one["status"].get("trouble")) == STOPS:
+    for name, report in reports.items():
+        if (problem := report["status"].get("trouble")) == STOPS:
             yield "warning", f"Node {name} is shutting down", "It exits after in-flight requests complete"
-        elif trouble and name not in failed and not trouble.startswith(FULL):
+        elif problem and name not in failed and not problem.startswith(FULL):
             yield (
                 "warning",
-                f"Node {name} is forwarding writes to other coordinators: {trouble.partition('; ')[0]}",
+                f"Node {name} is forwarding writes to other coordinators: {problem.partition('; ')[0]}",
                 "Free disk space, or synchronize its clock with NTP. It resumes coordinating automatically",
             )
 
 
 def _memory(reports: Mapping[str, Any]) -> Findings:
-    for name, one in reports.items():
+    for name, report in reports.items():
         advice = "Delete keys, raise --memory-max, or add nodes with `sadik join`"
-        if (count := one.get("tombstones")) and count * _TOMBSTONE_BYTES > one["memory_bytes"] / 10:
+        if (count := report.get("tombstones")) and count * _TOMBSTONE_BYTES > report["memory_bytes"] / 10:
             advice = (
                 f"It holds {counted(count, 'tombstone')}, which are purged only in part while a member is "
                 "down. Restart or remove any such member, or raise --memory-max"
             )
-        trouble, most = one["status"].get("trouble") or "", one["status"].get("memory_max_bytes")
-        if trouble.startswith(FULL):
-            text = f"Node {name} is rejecting writes that add data because {trouble.partition('; ')[0]}"
+        problem, bytes_max = report["status"].get("trouble") or "", report["status"].get("memory_max_bytes")
+        if problem.startswith(FULL):
+            text = f"Node {name} is rejecting writes that add data because {problem.partition('; ')[0]}"
             yield "error", text, advice
-        elif most and one["memory_bytes"] > MEMORY_SHARE * most:
-            used = f"{one['memory_bytes'] >> 20} of {most >> 20} MiB"
+        elif bytes_max and report["memory_bytes"] > MEMORY_SHARE * bytes_max:
+            used = f"{report['memory_bytes'] >> 20} of {bytes_max >> 20} MiB"
             yield "warning", f"Node {name} is low on memory: {used} used", advice
 
 
 def _limits(reports: Mapping[str, Any]) -> Findings:
-    for name, one in reports.items():
+    for name, report in reports.items():
         for limit, (what, advice) in _LIMITS.items():
-            if limit in one.get("limits_hit", ()):
+            if limit in report.get("limits_hit", ()):
                 yield "warning", f"In the last 10 minutes, node {name} {what}", advice
         for kind, (what, advice) in _BOTTLENECKS.items():
-            if (detail := one.get("bottlenecks", {}).get(kind)) is not None:
+            if (detail := report.get("bottlenecks", {}).get(kind)) is not None:
                 yield "warning", f"In the last minute, node {name} {what.format(detail)}", advice
 
 
 def _refills(reports: Mapping[str, Any]) -> Findings:
-    for name, one in reports.items():
-        repair = one.get("repair", {})
+    for name, report in reports.items():
+        repair = report.get("repair", {})
         if not repair.get("complete", True) and repair["running"] and repair["keys_repaired"]:
             yield (
                 "warning",
@@ -273,15 +276,15 @@ def _failures(reports: Mapping[str, Any]) -> Findings:
     codes: Counter[str] = Counter()
     through: dict[str, None] = {}
     for name, report in reports.items():
-        for one in report["errors"]:
+        for error in report["errors"]:
             # Clients wait for a node that starts. ``_missing_quorums`` names a node that still cannot serve.
-            if one["cause"] == CLUSTER and one["code"] != "LOADING":
-                codes[one["code"]] += one["count"]
+            if error["cause"] == CLUSTER and error["code"] != "LOADING":
+                codes[error["code"]] += error["count"]
                 through[name] = None
     advice = "Clients received errors. Check for nodes that are down or slow, and read their logs"
     if set(codes) == {"BUSY"}:
         advice = "The nodes refused them because of overload. Let clients back off before they retry"
-    missed = sum(one["quorums"]["missed"] + one["quorums"]["refused"] for one in reports.values())
+    missed = sum(report["quorums"]["missed"] + report["quorums"]["refused"] for report in reports.values())
     if failed := codes.total():
         text = f"{counted(failed, 'request')} failed in the last minute on {_listed([*through])}"
         yield "error", f"{text}, with {_listed([code for code, _ in codes.most_common()])}", advice
@@ -303,8 +306,10 @@ def _refusal_sentence(reads: float, writes: float) -> str:
         return "Some keys cannot be read or written" if reads < 1 else "No key can be read or written"
     parts = [(share, word) for share, word in ((reads, "read"), (writes, "written")) if share]
     parts.sort(reverse=True)
-    told = [f"no key can be {word}" if share == 1 else f"some keys cannot be {word}" for share, word in parts]
-    text = ", and ".join(told)
+    clauses = [
+        f"no key can be {word}" if share == 1 else f"some keys cannot be {word}" for share, word in parts
+    ]
+    text = ", and ".join(clauses)
     return text[0].upper() + text[1:]
 
 
@@ -315,13 +320,13 @@ def _down_nodes(
     horizon_ms: int,
     now_ms: int,
 ) -> Findings:
-    down = [one["node"] for one in nodes if one["state"] != "alive" and not _down_processes(one)]
-    in_layout = {one["node"] for one in nodes if one["in_layout"]}
+    down = [node["node"] for node in nodes if node["state"] != "alive" and not _down_processes(node)]
+    in_layout = {node["node"] for node in nodes if node["in_layout"]}
     # Other nodes reach these, so a restart would not help.
     running = {name for ends, refusal in links.items() if not refusal for name in ends}
     # These have left the layout or never joined it. They store no writes, so their absence is no outage.
     spares = [name for name in down if name not in in_layout and name not in leaving]
-    nodes = [one for one in nodes if one["node"] not in spares]
+    nodes = [node for node in nodes if node["node"] not in spares]
     if stopped := [name for name in spares if name not in running]:
         count = len(stopped)
         yield (
@@ -332,8 +337,8 @@ def _down_nodes(
         )
     down = [name for name in down if name not in spares]
     sites: dict[str, list[str]] = {}
-    for one in nodes:
-        sites.setdefault(one["zone"], []).append(one["node"])
+    for node in nodes:
+        sites.setdefault(node["zone"], []).append(node["node"])
     for site, names in sites.items():
         if {*names} <= {*down}:
             down = [name for name in down if name not in names]
@@ -355,18 +360,18 @@ def _down_nodes(
             f"Restart {plural(len(down), 'it', 'them')}. If a node is permanently lost, use "
             f"`sadik {command}`",
         )
-    for one in nodes:
-        if one["state"] == "alive" and one["missing"]:
+    for node in nodes:
+        if node["state"] == "alive" and node["missing"]:
             yield (
                 "warning",
-                f"Node {one['node']} is not reporting its status: {one['missing']}",
+                f"Node {node['node']} is not reporting its status: {node['missing']}",
                 "Check its log. It may be overloaded or running a different version",
             )
-        away_ms = now_ms - one["since_ms"]
-        if one["state"] == "dead" and away_ms > horizon_ms / 2:
+        away_ms = now_ms - node["since_ms"]
+        if node["state"] == "dead" and away_ms > horizon_ms / 2:
             yield (
                 "warning",
-                f"Node {one['node']} has been down for {counted(away_ms // _DAY_MS, 'day')}. After "
+                f"Node {node['node']} has been down for {counted(away_ms // _DAY_MS, 'day')}. After "
                 f"{counted(horizon_ms // _DAY_MS, 'day')} it cannot rejoin with its data",
                 "Restart it now. After that deadline it must start with an empty data directory",
             )
@@ -375,17 +380,17 @@ def _down_nodes(
 def _down_processes(node: Mapping[str, Any]) -> list[str]:
     """The processes that are down on a node whose other processes are up."""
     processes = node.get("processes", ())
-    down = [one["node"] for one in processes if one["state"] != "alive"]
+    down = [process["node"] for process in processes if process["state"] != "alive"]
     return down if len(down) < len(processes) else []
 
 
 def _processes(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
-    for one in nodes:
-        if down := _down_processes(one):
-            count = len(one["processes"])
+    for node in nodes:
+        if down := _down_processes(node):
+            count = len(node["processes"])
             yield (
                 "warning",
-                f"Node {one['node']} is missing {len(down)} of its {count} processes: {_listed(down)}",
+                f"Node {node['node']} is missing {len(down)} of its {count} processes: {_listed(down)}",
                 "The node restarts its processes automatically and logs why they exited. A node with a new "
                 f"data directory needs --processes {count}",
             )
@@ -401,9 +406,9 @@ def _processes(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -
 def _shared_hosts(nodes: Sequence[Mapping[str, Any]], replicas: int) -> Findings:
     """Warn if replicas share a host, and would be lost together."""
     by_host: dict[str, list[str]] = {}
-    for one in nodes:
-        if one["in_layout"]:
-            by_host.setdefault(one["host"], []).append(one["node"])
+    for node in nodes:
+        if node["in_layout"]:
+            by_host.setdefault(node["host"], []).append(node["node"])
     count = sum(map(len, by_host.values()))
     shared = [f"{_listed(names)} on {host}" for host, names in by_host.items() if len(names) > 1]
     if shared and len(by_host) < min(replicas, count):
@@ -416,8 +421,8 @@ def _shared_hosts(nodes: Sequence[Mapping[str, Any]], replicas: int) -> Findings
 
 def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any]) -> Findings:
     """Nodes that other nodes leave out of their maps of Redis Cluster."""
-    machines = {machine_of(Address.parse_peer(one["peer"])) for one in nodes if one.get("peer")} - {""}
-    local = [name for name, one in reports.items() if one.get("resp_cluster_is_local")]
+    machines = {machine_of(Address.parse_peer(node["peer"])) for node in nodes if node.get("peer")} - {""}
+    local = [name for name, report in reports.items() if report.get("resp_cluster_is_local")]
     if local and len(machines) > 1:
         yield (
             "warning",
@@ -426,9 +431,9 @@ def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any
             "Set --resp-cluster to an address that clients can reach. Setting only --resp disables this port",
         )
     by_address: dict[str, list[str]] = {}
-    for name, one in reports.items():
-        if one.get("resp_cluster") and name not in local:
-            by_address.setdefault(one["resp_cluster"], []).append(name)
+    for name, report in reports.items():
+        if report.get("resp_cluster") and name not in local:
+            by_address.setdefault(report["resp_cluster"], []).append(name)
     for address, names in by_address.items():
         if len(names) > 1:
             yield (
@@ -439,7 +444,7 @@ def _cluster_ports(nodes: Sequence[Mapping[str, Any]], reports: Mapping[str, Any
 
 
 def _clocks(reports: Mapping[str, Any], offset_max_ms: int) -> Findings:
-    offsets = sorted((one["clock_offset_ms"], name) for name, one in reports.items())
+    offsets = sorted((report["clock_offset_ms"], name) for name, report in reports.items())
     if offsets and (apart_ms := offsets[-1][0] - offsets[0][0]) > offset_max_ms / 2:
         level = "error" if apart_ms > offset_max_ms else "warning"
         yield (
@@ -451,15 +456,15 @@ def _clocks(reports: Mapping[str, Any], offset_max_ms: int) -> Findings:
 
 
 def _disks(reports: Mapping[str, Any]) -> Findings:
-    for name, one in reports.items():
-        free, size = one["disk_free_bytes"], one["disk_size_bytes"]
-        if size and Disk(free, size).is_nearly_full(one["status"]["stored_bytes"]):
+    for name, report in reports.items():
+        free, size = report["disk_free_bytes"], report["disk_size_bytes"]
+        if size and Disk(free, size).is_nearly_full(report["status"]["stored_bytes"]):
             yield (
                 "warning",
                 f"Node {name} is low on disk space: {free / 1000000000.0:.1f} GB free",
                 "Enlarge the disk, or add nodes with `sadik join`",
             )
-        if damaged := one["status"]["corrupt_records"]:
+        if damaged := report["status"]["corrupt_records"]:
             records = counted(damaged, "corrupt record")
             yield (
                 "warning",
@@ -472,8 +477,8 @@ def _disks(reports: Mapping[str, Any]) -> Findings:
 def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings:
     since: dict[str, int] = {}
     counts: Counter[str] = Counter()
-    for one in reports.values():
-        for share in one["hints"]["owners"]:
+    for report in reports.values():
+        for share in report["hints"]["owners"]:
             since[share["owner"]] = min(since.get(share["owner"], now_ms), share["oldest_ms"])
             counts[share["owner"]] += share.get("hints", 0)
     for owner, oldest_ms in since.items():
@@ -499,10 +504,13 @@ def _hints(reports: Mapping[str, Any], age_max_ms: int, now_ms: int) -> Findings
 
 
 def _versions(reports: Mapping[str, Any], now_ms: int) -> Findings:
-    builds = sorted({(one["version"], one["build"]) for one in reports.values()})
+    builds = sorted({(report["version"], report["build"]) for report in reports.values()})
     counts = Counter(version for version, _ in builds)
     versions = [f"{version} (build {build})" if counts[version] > 1 else version for version, build in builds]
-    if len(versions) > 1 and now_ms - max(one["started_ms"] for one in reports.values()) > MIXED_VERSIONS_MS:
+    if (
+        len(versions) > 1
+        and now_ms - max(report["started_ms"] for report in reports.values()) > MIXED_VERSIONS_MS
+    ):
         yield (
             "warning",
             f"Nodes run different versions: {_listed(versions)}",
@@ -511,18 +519,18 @@ def _versions(reports: Mapping[str, Any], now_ms: int) -> Findings:
 
 
 def _open_files(reports: Mapping[str, Any]) -> Findings:
-    for name, one in reports.items():
-        used, most = one.get("open_files", 0), one.get("open_files_max", 0)
-        if most and (most < OPEN_FILES_MIN or used > OPEN_FILES_SHARE * most):
+    for name, report in reports.items():
+        used, files_max = report.get("open_files", 0), report.get("open_files_max", 0)
+        if files_max and (files_max < OPEN_FILES_MIN or used > OPEN_FILES_SHARE * files_max):
             yield (
                 "warning",
-                f"Node {name} is using {used} of its {most} file descriptors",
+                f"Node {name} is using {used} of its {files_max} file descriptors",
                 "Raise the limit (LimitNOFILE= in systemd, or ulimit -n) and restart the node",
             )
 
 
 def _missing_secrets(reports: Mapping[str, Any]) -> Findings:
-    names = [name for name, one in reports.items() if one.get("is_open")]
+    names = [name for name, report in reports.items() if report.get("is_open")]
     if names:
         yield (
             "warning",
@@ -533,9 +541,9 @@ def _missing_secrets(reports: Mapping[str, Any]) -> Findings:
 
 def _certificates(reports: Mapping[str, Any], now_ms: int) -> Findings:
     left_ms = {
-        name: one["certificate_ends_ms"] - now_ms
-        for name, one in reports.items()
-        if one.get("certificate_ends_ms") is not None
+        name: report["certificate_ends_ms"] - now_ms
+        for name, report in reports.items()
+        if report.get("certificate_ends_ms") is not None
     }
     advice = "Replace the certificate files. Nodes reload them without a restart"
     if ended := [name for name, left in left_ms.items() if left <= 0]:

@@ -56,43 +56,47 @@ class QueueLength(NamedTuple):
 
 
 def largest_buckets(node: FullNode) -> list[BucketUsage]:
-    engine, found = node.engine, []
-    for one in islice(node.buckets.by_name.values(), _SEEN_MAX):
-        if one.is_removed or one.name.startswith(SPARE_PREFIX):
+    engine, usages = node.engine, []
+    for bucket in islice(node.buckets.by_name.values(), _SEEN_MAX):
+        if bucket.is_removed or bucket.name.startswith(SPARE_PREFIX):
             continue
-        size = engine.count_bytes(one.space) + engine.count_bytes(one.space | ELEMENTS)
-        keys, evicted = engine.count(one.space), node.evictor.evicted[one.name]
-        found.append(BucketUsage(one.name, keys, size, evicted, one.hits, one.misses))
-    return nlargest(_SHOWN_MAX, found, key=lambda one: one.size)
+        size = engine.count_bytes(bucket.space) + engine.count_bytes(bucket.space | ELEMENTS)
+        keys, evicted = engine.count(bucket.space), node.evictor.evicted[bucket.name]
+        usages.append(BucketUsage(bucket.name, keys, size, evicted, bucket.hits, bucket.misses))
+    return nlargest(_SHOWN_MAX, usages, key=lambda usage: usage.size)
 
 
 def longest_queues(node: FullNode) -> list[QueueLength]:
     """The longest lists and streams among those in this node's memory."""
-    cache, found = node.collections.cache, []
-    queues = [one for one in cache.some(_SEEN_MAX) if one.kind in (typed.LIST, typed.STREAM) and len(one)]
-    for one in nlargest(_SHOWN_MAX, queues, key=len):
-        bucket, key = node.buckets.of(one.key), one.key[3 + one.key[0] :]
+    cache, lengths = node.collections.cache, []
+    queues = [
+        collection
+        for collection in cache.some(_SEEN_MAX)
+        if collection.kind in (typed.LIST, typed.STREAM) and len(collection)
+    ]
+    for queue in nlargest(_SHOWN_MAX, queues, key=len):
+        bucket, key = node.buckets.of(queue.key), queue.key[3 + queue.key[0] :]
         (record,) = node.store.records([(bucket, key)]).values()
         # A deleted collection stays in the cache until its next use.
-        if record.readable and record.view.kind == one.kind and record.view.bottom <= one.floor:
+        if record.readable and record.view.kind == queue.kind and record.view.bottom <= queue.floor:
             names = _shown(bucket.name), _shown(key)
-            if one.kind == typed.LIST:
-                found.append(QueueLength(*names, "list", len(one), []))
+            if queue.kind == typed.LIST:
+                lengths.append(QueueLength(*names, "list", len(queue), []))
                 continue
             with suppress(SadikError):
-                length = streams.count_of(streams.ranks_of_ids(one))
-                found.append(QueueLength(*names, "stream", length, _groups(one)))
-    return found
+                length = streams.count_of(streams.ranks_of_ids(queue))
+                lengths.append(QueueLength(*names, "stream", length, _groups(queue)))
+    return lengths
 
 
 def _groups(stream: kernel.CollectionIndex) -> list[GroupLag]:
-    (first, stop), found = streams.ranks_under(stream, streams.GROUPS), []
+    (first, stop), lags = streams.ranks_under(stream, streams.GROUPS), []
     for name, value in stream.entries(first, min(stop, first + _SHOWN_MAX)):
         group, progress = name[len(streams.GROUPS) :], streams.merged_progress([value])
         unread = streams.ranks_of_ids(stream, progress.cursor + 1)
         pending = streams.ranks_under(stream, streams.group_prefix(group) + streams.BY_ID)
-        found.append(GroupLag(_shown(group), streams.count_of(unread), streams.count_of(pending)))
-    return found
+        lags.append(GroupLag(_shown(group), streams.count_of(unread), streams.count_of(pending)))
+    return lags
 
 
 def _shown(name: bytes) -> str:
@@ -100,13 +104,13 @@ def _shown(name: bytes) -> str:
 
 
 def bucket_documents(node: FullNode, parts: Mapping[NodeId, Sequence[BucketUsage]]) -> list[dict[str, Any]]:
-    """The largest buckets of the cluster. Their figures count each key once."""
+    """The largest buckets of the cluster. Their statistics count each key once, not once per replica."""
     by_bucket: dict[bytes, dict[NodeId, BucketUsage]] = defaultdict(dict)
     for name, usages in parts.items():
-        for one in usages:
-            by_bucket[one.bucket][name] = one
-    documents = [_bucket_document(node, *one) for one in by_bucket.items()]
-    return nlargest(_SHOWN_MAX, documents, key=lambda one: one["bytes"])
+        for usage in usages:
+            by_bucket[usage.bucket][name] = usage
+    documents = [_bucket_document(node, *entry) for entry in by_bucket.items()]
+    return nlargest(_SHOWN_MAX, documents, key=lambda document: document["bytes"])
 
 
 def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketUsage]) -> dict[str, Any]:
@@ -115,8 +119,8 @@ def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketU
 
     def whole(field: str) -> int:
         if properties.together:
-            return max(int(getattr(one, field)) for one in parts.values())
-        counts = {holder: [(properties.n, getattr(one, field))] for holder, one in parts.items()}
+            return max(int(getattr(usage, field)) for usage in parts.values())
+        counts = {holder: [(properties.n, getattr(usage, field))] for holder, usage in parts.items()}
         return keys_of(node.members.view.layout, counts).total
 
     return {
@@ -128,8 +132,8 @@ def _bucket_document(node: FullNode, name: bytes, parts: Mapping[NodeId, BucketU
         "bytes": whole("size"),
         "bytes_max": properties.bytes_max or None,
         "evicted": whole("evicted"),
-        "hits": sum(one.hits for one in parts.values()),
-        "misses": sum(one.misses for one in parts.values()),
+        "hits": sum(usage.hits for usage in parts.values()),
+        "misses": sum(usage.misses for usage in parts.values()),
     }
 
 
@@ -137,6 +141,6 @@ def queue_documents(parts: Iterable[Sequence[QueueLength]]) -> list[dict[str, An
     """The longest queues of the cluster, each by its longest replica."""
     longest = {one[:2]: one for one in sorted(chain(*parts), key=lambda one: one.length)}
     return [
-        {**one._asdict(), "groups": [group._asdict() for group in one.groups]}
-        for one in nlargest(_SHOWN_MAX, longest.values(), key=lambda one: one.length)
+        {**queue._asdict(), "groups": [group._asdict() for group in queue.groups]}
+        for queue in nlargest(_SHOWN_MAX, longest.values(), key=lambda one: one.length)
     ]

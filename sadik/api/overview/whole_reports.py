@@ -23,10 +23,14 @@ def whole_entries(entries: Parts, reports: Mapping[NodeId, NodeReport]) -> list[
     nodes = whole_nodes.members(entries)
     for node in nodes:
         if "processes" in node:
-            answering = [one for one in node["processes"] if one["report"]]
-            latencies = [reports[one["node"]].recent.latencies for one in answering]
-            node["report"] = _report([one["report"] for one in answering], latencies) if answering else None
-            node["missing"] = next((one["missing"] for one in node["processes"] if one["missing"]), "")
+            answering = [process for process in node["processes"] if process["report"]]
+            latencies = [reports[process["node"]].recent.latencies for process in answering]
+            node["report"] = (
+                _report([process["report"] for process in answering], latencies) if answering else None
+            )
+            node["missing"] = next(
+                (process["missing"] for process in node["processes"] if process["missing"]), ""
+            )
         elif report := node["report"]:
             node["report"] = {**report, "hints": {**report["hints"], "owners": _owners(report["hints"])}}
     return nodes
@@ -38,12 +42,12 @@ def _owners(hints: Mapping[str, Any]) -> Any:
 
 def _report(parts: Parts, latencies: Sequence[Sequence[int]]) -> Document:
     def all_of(name: str) -> list[Any]:
-        return [one[name] for one in parts]
+        return [part[name] for part in parts]
 
     # The limit on open files holds for each process.
-    fullest = max(parts, key=lambda one: one["open_files"])
-    healths = [one for one in all_of("health") if one]
-    exact = [one["exact"] for one in parts if "exact" in one]
+    fullest = max(parts, key=lambda part: part["open_files"])
+    healths = [health for health in all_of("health") if health]
+    strong = [part["exact"] for part in parts if "exact" in part]
     per_second = round(sums(all_of("requests"), ["per_second"])["per_second"], 1)
     return {
         **parts[0],
@@ -53,18 +57,22 @@ def _report(parts: Parts, latencies: Sequence[Sequence[int]]) -> Document:
         "open_files": fullest["open_files"],
         "open_files_max": fullest["open_files_max"],
         "limits_hit": sorted({limit for limits in all_of("limits_hit") for limit in limits}),
-        "bottlenecks": {kind: text for one in all_of("bottlenecks") for kind, text in one.items()},
+        "bottlenecks": {
+            kind: text for bottlenecks in all_of("bottlenecks") for kind, text in bottlenecks.items()
+        },
         "is_terminating": any(all_of("is_terminating")),
         "requests": {"per_second": per_second, **percentiles(latencies)},
         "quorums": sums(all_of("quorums"), ("missed", "refused")),
-        "errors": errors_of({one["code"]: one["count"]} for errors in all_of("errors") for one in errors),
+        "errors": errors_of(
+            {error["code"]: error["count"]} for errors in all_of("errors") for error in errors
+        ),
         "siblings": {
             **sums(all_of("siblings"), ["keys"]),
-            "most": max(it["most"] for it in all_of("siblings")),
+            "most": max(siblings["most"] for siblings in all_of("siblings")),
         },
-        "health": min(healths, key=lambda one: one["with_all"], default=None),
+        "health": min(healths, key=lambda health: health["with_all"], default=None),
         "status": whole_nodes.status(all_of("status")),
         "hints": whole_nodes.hints(all_of("hints")),
         "repair": whole_nodes.repair(all_of("repair")),
-        **({"exact": sums(exact, EXACT_SUMS)} if exact else {}),
+        **({"exact": sums(strong, EXACT_SUMS)} if strong else {}),
     }
