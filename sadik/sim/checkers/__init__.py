@@ -1,7 +1,11 @@
-"""Checkers of recorded histories: one function for each invariant. They see only the history.
+"""Invariant checkers for recorded histories, as in Jepsen: one function per invariant.
 
-A checker takes an ``Oracle``, which holds the history and the order of its writes, and returns violations.
-``judge`` runs all checkers.
+A checker sees only the history (``sim/history.py``), never a node. It takes an ``Oracle``, which holds the
+history and the causal order of its writes, and returns violations. ``judge`` runs all checkers.
+
+``CHECKERS`` maps each invariant's id to its function. The letter is the topic: D data versioning, C
+convergence, Q quorums, G session guarantees, H hints, M membership, S storage, T tombstones and TTLs, E CRDTs
+and queues, A linearizability, L resource limits.
 """
 
 from __future__ import annotations
@@ -108,7 +112,7 @@ CHECKERS: Final[dict[str, Checker]] = {
     "A1": requests_are_linearizable,
     "L1": limits_hold,
 }
-"""The checkers by invariant. Q2 is missing, because only a whole campaign can judge it."""
+"""The checkers by invariant id. Q2 is missing, because it can only be checked across many runs."""
 
 
 def judge(history: History) -> list[Violation]:

@@ -12,9 +12,9 @@ def limits_hold(oracle: Oracle) -> list[Violation]:
     Only recorded quantities are checked. A harness of real processes records memory and file descriptors
     itself.
     """
-    return [Violation("L1", _describe(one)) for one in oracle.history.bounds if one.value > one.limit]
+    return [Violation("L1", _describe(bound)) for bound in oracle.history.bounds if bound.value > bound.limit]
 
 
-def _describe(one: Bound) -> str:
-    what = f"{one.name} of {one.node}" if one.node else one.name
-    return f"{what} reached {one.value:g}, the limit is {one.limit:g}"
+def _describe(bound: Bound) -> str:
+    what = f"{bound.name} of {bound.node}" if bound.node else bound.name
+    return f"{what} reached {bound.value:g}, the limit is {bound.limit:g}"

@@ -15,33 +15,33 @@ def replicas_become_equal(oracle: Oracle) -> list[Violation]:
     end = oracle.history.end
     if end is None:
         return []
-    found: list[Violation] = []
+    violations: list[Violation] = []
     within_ms = oracle.setup.converge_within_ms
     if end.equal_ms < 0:
-        found.append(
+        violations.append(
             Violation("C1", f"replicas were still different {oracle.end_ms - end.healed_ms:.0f} ms on")
         )
     elif end.equal_ms - end.healed_ms > within_ms:
         text = (
             f"replicas took {end.equal_ms - end.healed_ms:.0f} ms to become equal, {within_ms:.0f} were given"
         )
-        found.append(Violation("C1", text))
+        violations.append(Violation("C1", text))
     for key in oracle.owners:
         held = {node: _comparable_content(oracle, stored) for node, stored in oracle.replicas(key).items()}
         if len(set(held.values())) > 1:
             text = "primaries hold different sets: " + "; ".join(
                 f"{node} {_describe_content(content)}" for node, content in held.items()
             )
-            found.append(Violation("C1", text, (), key))
+            violations.append(Violation("C1", text, (), key))
     roots: dict[str, dict[int, str]] = {}
-    for one in end.nodes:
-        for root in one.roots:
-            roots.setdefault(root.place, {}).setdefault(root.kept, one.node)
-    for place, nodes in roots.items():
+    for node in end.nodes:
+        for root in node.roots:
+            roots.setdefault(root.place, {}).setdefault(root.kept, node.node)
+    for partition, nodes in roots.items():
         if len(nodes) > 1:
-            text = f"the Merkle roots of {place} differ between {', '.join(nodes.values())}"
-            found.append(Violation("C1", text))
-    return found
+            text = f"the Merkle roots of {partition} differ between {', '.join(nodes.values())}"
+            violations.append(Violation("C1", text))
+    return violations
 
 
 def _comparable_content(oracle: Oracle, stored: StoredSet) -> tuple[object, ...]:
@@ -54,70 +54,76 @@ def _describe_content(content: tuple[object, ...]) -> str:
 
 
 def the_core_works(oracle: Oracle) -> list[Violation]:
-    """C2: the surviving nodes (the core) serve reads and writes within ``answer_within_ms``.
+    """C2: the surviving nodes serve reads and writes within ``answer_within_ms``.
 
-    The core is healthy, and has a quorum for each key. Its reads must show the acknowledged writes that
-    enough of its nodes have stored.
+    In the ``core`` phase of a run only some nodes are up, called the *core*. They are healthy, and include a
+    quorum for each key. Their reads must return the acknowledged writes that enough of them have stored.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for phase in oracle.history.phases:
         if phase.name == "core":
-            found += _check_core_phase(oracle, phase)
-    return found
+            violations += _check_core_phase(oracle, phase)
+    return violations
 
 
 def _check_core_phase(oracle: Oracle, phase: Phase) -> list[Violation]:
-    found: list[Violation] = []
+    violations: list[Violation] = []
     limit_ms = phase.start_ms + oracle.setup.answer_within_ms
     until_ms = float("inf") if phase.end_ms < 0 else phase.end_ms
-    asked = [one for one in oracle.history.operations if phase.start_ms <= one.start_ms < until_ms]
-    if not asked:
-        found.append(Violation("C2", "nobody asked the core for anything"))
+    requests = [
+        operation
+        for operation in oracle.history.operations
+        if phase.start_ms <= operation.start_ms < until_ms
+    ]
+    if not requests:
+        violations.append(Violation("C2", "nobody asked the core for anything"))
     last: dict[tuple[bytes, bool], Operation] = {}
-    for one in asked:
+    for one in requests:
         if one.node in phase.nodes:
             last[one.key, one.writes] = one
             if one.start_ms > limit_ms and one.outcome != "done":
                 text = f"{name(one)} was {one.outcome} by the core {one.start_ms - phase.start_ms:.0f} ms on"
-                found.append(Violation("C2", f"{text}: {one.reason}", (one.number,), one.key))
+                violations.append(Violation("C2", f"{text}: {one.reason}", (one.number,), one.key))
     for (key, writes), one in last.items():
         if one.outcome != "done" and one.start_ms <= limit_ms:
             what = "write" if writes else "read"
             text = f"no {what} was seen to succeed in time; the last was {name(one)}: {one.reason}"
-            found.append(Violation("C2", text, (one.number,), key))
+            violations.append(Violation("C2", text, (one.number,), key))
         elif one.outcome == "done" and not writes:
-            found += _check_core_read(oracle, phase, one)
-    return found
+            violations += _check_core_read(oracle, phase, one)
+    return violations
 
 
 def _check_core_read(oracle: Oracle, phase: Phase, read: Operation) -> list[Violation]:
-    story = oracle.stories[read.key]
+    key_history = oracle.stories[read.key]
     wanted = 0
-    for place, write in enumerate(story.writes):
-        # Every R replicas must include one that has the write (Q2).
-        left = sum(node in phase.nodes for node in write.primaries)
-        reaches = write.start_ms >= phase.start_ms or left + (read.r or oracle.setup.r) > oracle.n
-        keeps = write.outcome == "done" and write.value is not None and write.kind != "expire"
-        if keeps and reaches and write.end_ms < read.start_ms and not oracle.excused(write):
-            wanted |= 1 << place
-    lost = story.writes_in(missed(story, read, wanted))
+    for index, write in enumerate(key_history.writes):
+        # A write is required only if every read quorum includes a replica that stored it (Q2).
+        survivors = sum(node in phase.nodes for node in write.primaries)
+        quorums_overlap = (
+            write.start_ms >= phase.start_ms or survivors + (read.r or oracle.setup.r) > oracle.n
+        )
+        stores_value = write.outcome == "done" and write.value is not None and write.kind != "expire"
+        if stores_value and quorums_overlap and write.end_ms < read.start_ms and not oracle.excused(write):
+            wanted |= 1 << index
+    lost = key_history.writes_in(missed(key_history, read, wanted))
     if not lost:
         return []
-    numbers = (read.number, *(one.number for one in lost))
+    numbers = (read.number, *(write.number for write in lost))
     return [Violation("C2", f"{name(read)} of the core does not show {names(lost)}", numbers, read.key)]
 
 
 def trees_are_those_of_the_data(oracle: Oracle) -> list[Violation]:
     """C3: each incrementally updated Merkle root equals the root that is rebuilt from the data.
 
-    Otherwise exchange would miss differences, or find them for ever.
+    Otherwise anti-entropy would miss differences, or find the same ones forever.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for node in [] if oracle.history.end is None else oracle.history.end.nodes:
         for root in node.roots:
             if root.rebuilt not in (-1, root.kept):
                 text = (
                     f"{node.node}'s Merkle root of {root.place} is {root.kept:#x}, rebuilt {root.rebuilt:#x}"
                 )
-                found.append(Violation("C3", text))
-    return found
+                violations.append(Violation("C3", text))
+    return violations

@@ -13,83 +13,100 @@ from sadik.sim.history import Flush, Operation
 def nothing_rises_again(oracle: Oracle) -> list[Violation]:
     """T1: after convergence, no read and no replica shows a value that an acknowledged delete covered.
 
-    Earlier reads may show it (Q2). A delete is excused as a write is in D2. It is also skipped if an EXPIRE
-    may have rewritten the value under a new dot.
+    Reads before convergence may return it (Q2). Like a write in D2, a delete is exempt if faults may have
+    destroyed all its copies. It is also skipped if an EXPIRE may have rewritten the value under a new dot.
     """
-    found: list[Violation] = []
-    for story in oracle.stories.values():
+    violations: list[Violation] = []
+    for key_history in oracle.stories.values():
         deletes = [
-            one for one in story.writes_in(story.deletes & story.done) if not _rewritten_since(story, one)
+            write
+            for write in key_history.writes_in(key_history.deletes & key_history.done)
+            if not _rewritten_since(key_history, write)
         ]
         if not deletes:
             continue
         for delete in deletes:
-            covered = story.below[story.bit[delete.number]] & ~(1 << story.bit[delete.number])
+            covered = key_history.below[key_history.bit[delete.number]] & ~(
+                1 << key_history.bit[delete.number]
+            )
             if not covered or oracle.excused(delete):
                 continue
-            for where, shown, numbers in _final_views(oracle, story, delete):
-                for write in story.writes_in(covered & shown):
+            for where, shown, numbers in _final_views(oracle, key_history, delete):
+                for write in key_history.writes_in(covered & shown):
                     text = f"{where} shows {name(write)}, which {name(delete)} had covered"
-                    found.append(Violation("T1", text, (write.number, delete.number, *numbers), story.key))
-    return found
+                    violations.append(
+                        Violation("T1", text, (write.number, delete.number, *numbers), key_history.key)
+                    )
+    return violations
 
 
-def _rewritten_since(story: KeyHistory, delete: Operation) -> bool:
-    return story.rewritten and any(
-        one.kind == "expire" and (one.outcome == "unknown" or one.end_ms > delete.start_ms)
-        for one in story.writes_in(story.done | ~story.refused & ((1 << len(story.writes)) - 1))
+def _rewritten_since(key_history: KeyHistory, delete: Operation) -> bool:
+    """Whether an EXPIRE may have taken effect after the delete began."""
+    return key_history.rewritten and any(
+        write.kind == "expire" and (write.outcome == "unknown" or write.end_ms > delete.start_ms)
+        for write in key_history.writes_in(
+            key_history.done | ~key_history.refused & ((1 << len(key_history.writes)) - 1)
+        )
     )
 
 
 def _final_views(
-    oracle: Oracle, story: KeyHistory, delete: Operation
+    oracle: Oracle, key_history: KeyHistory, delete: Operation
 ) -> Iterator[tuple[str, int, tuple[int, ...]]]:
-    for read in story.reads:
+    """Yield (description, mask of visible writes, operation numbers) for final reads and replicas."""
+    for read in key_history.reads:
         if oracle.is_final(read) and read.start_ms > delete.end_ms:
-            yield name(read), story.shown[read.number], (read.number,)
+            yield name(read), key_history.shown[read.number], (read.number,)
     if oracle.settled:
-        for node, stored in oracle.replicas(story.key).items():
-            yield f"{node} at the end", story.mask_of(stored), ()
+        for node, stored in oracle.replicas(key_history.key).items():
+            yield f"{node} at the end", key_history.mask_of(stored), ()
 
 
 def what_is_flushed_stays_hidden(oracle: Oracle) -> list[Violation]:
     """T5: a write that ended before an acknowledged FLUSHDB began stays hidden.
 
-    This holds after convergence, and at once if there has been no fault. A flush is excused if its node may
-    have lost it, because that node may have been the only live one. Retried writes are skipped. D2 checks
-    that later writes survive.
+    This holds after convergence, and immediately if there has been no fault. A flush is exempt if the node
+    that received it may have lost it, because that node may have been the only live one. Retried writes are
+    skipped. D2 checks that later writes survive.
     """
     history = oracle.history
-    begun_ms = [one.start_ms for one in history.faults] + [one.start_ms for one in history.suspicions]
-    wrong_ms = min(begun_ms, default=float("inf"))
-    found: list[Violation] = []
+    begun_ms = [fault.start_ms for fault in history.faults] + [
+        suspicion.start_ms for suspicion in history.suspicions
+    ]
+    first_fault_ms = min(begun_ms, default=float("inf"))
+    violations: list[Violation] = []
     for flush in history.flushes:
         if flush.outcome != "done" or flush.node in oracle.nodes_that_may_lose(flush):
             continue
-        for story in oracle.stories.values():
-            before = 0 if story.rewritten else _ended_before(story, oracle.flush_bounds(flush)[0])
+        for key_history in oracle.stories.values():
+            before = 0 if key_history.rewritten else _ended_before(key_history, oracle.flush_bounds(flush)[0])
             if not before:
                 continue
-            for read in story.reads:
-                if read.start_ms > flush.end_ms and (oracle.is_final(read) or read.end_ms < wrong_ms):
-                    found += _report_flushed(story, before & story.shown[read.number], flush, name(read))
-            for node, stored in oracle.replicas(story.key).items() if oracle.settled else ():
-                found += _report_flushed(story, before & story.mask_of(stored), flush, f"{node} at the end")
-    return found
+            for read in key_history.reads:
+                if read.start_ms > flush.end_ms and (oracle.is_final(read) or read.end_ms < first_fault_ms):
+                    violations += _report_flushed(
+                        key_history, before & key_history.shown[read.number], flush, name(read)
+                    )
+            for node, stored in oracle.replicas(key_history.key).items() if oracle.settled else ():
+                violations += _report_flushed(
+                    key_history, before & key_history.mask_of(stored), flush, f"{node} at the end"
+                )
+    return violations
 
 
-def _ended_before(story: KeyHistory, at_ms: float) -> int:
+def _ended_before(key_history: KeyHistory, at_ms: float) -> int:
+    """The mask of the writes that ended before ``at_ms``, except those sent or applied twice."""
     return sum(
-        1 << place
-        for place, one in enumerate(story.writes)
-        if until(one) < at_ms and one.attempts == 1 and len(one.dots) < 2
+        1 << index
+        for index, write in enumerate(key_history.writes)
+        if until(write) < at_ms and write.attempts == 1 and len(write.dots) < 2
     )
 
 
-def _report_flushed(story: KeyHistory, shown: int, flush: Flush, where: str) -> Iterator[Violation]:
-    for write in story.writes_in(shown):
+def _report_flushed(key_history: KeyHistory, shown: int, flush: Flush, where: str) -> Iterator[Violation]:
+    for write in key_history.writes_in(shown):
         text = f"{where} shows {name(write)}, which client {flush.client} had flushed at {flush.node} before"
-        yield Violation("T5", text, (write.number,), story.key)
+        yield Violation("T5", text, (write.number,), key_history.key)
 
 
 def expiry_keeps_its_time(oracle: Oracle) -> list[Violation]:
@@ -99,47 +116,47 @@ def expiry_keeps_its_time(oracle: Oracle) -> list[Violation]:
     EXPIRE. A value that disappears early counts as lost (D2, Q1, G1).
     """
     skew_ms = oracle.setup.skew_ms
-    found: list[Violation] = []
-    for story in oracle.stories.values():
-        told: dict[int, tuple[int, Operation]] = {}
-        for read in story.reads:
-            for one in read.values:
-                place = story.writer(one.value)
-                if place is None:
+    violations: list[Violation] = []
+    for key_history in oracle.stories.values():
+        first_expiries: dict[int, tuple[int, Operation]] = {}
+        for read in key_history.reads:
+            for value in read.values:
+                index = key_history.writer(value.value)
+                if index is None:
                     continue
-                write = story.writes[place]
+                write = key_history.writes[index]
                 numbers = (read.number, write.number)
                 # The node read its clock after the request was sent, so the start is a safe bound.
-                if one.expires_at_ms >= 0 and read.start_ms > one.expires_at_ms + skew_ms:
-                    over_ms = read.start_ms - one.expires_at_ms
+                if value.expires_at_ms >= 0 and read.start_ms > value.expires_at_ms + skew_ms:
+                    over_ms = read.start_ms - value.expires_at_ms
                     text = f"{name(read)} shows {name(write)}, which was to expire {over_ms:.0f} ms before"
-                    found.append(Violation("T4", text, numbers, story.key))
-                if story.rewritten or read.newest_only or write.kind == "update":
+                    violations.append(Violation("T4", text, numbers, key_history.key))
+                if key_history.rewritten or read.newest_only or write.kind == "update":
                     continue
-                wrong = _wrong_expiry(write, one.expires_at_ms, skew_ms)
+                wrong = _wrong_expiry(write, value.expires_at_ms, skew_ms)
                 if wrong:
                     text = f"{name(read)} shows {name(write)} {wrong}"
-                    found.append(Violation("T4", text, numbers, story.key))
-                before = told.setdefault(place, (one.expires_at_ms, read))
-                if before[0] != one.expires_at_ms and write.attempts == 1:
+                    violations.append(Violation("T4", text, numbers, key_history.key))
+                before = first_expiries.setdefault(index, (value.expires_at_ms, read))
+                if before[0] != value.expires_at_ms and write.attempts == 1:
                     was = f"{before[0]} in #{before[1].number}"
-                    text = f"the expiry of {name(write)} is {was}, {one.expires_at_ms} in #{read.number}"
-                    found.append(Violation("T4", text, (*numbers, before[1].number), story.key))
-            found += (
-                _shown_after_expire(oracle, story, read)
-                if story.rewritten
-                else _shown_after_ttl(story, read, skew_ms)
+                    text = f"the expiry of {name(write)} is {was}, {value.expires_at_ms} in #{read.number}"
+                    violations.append(Violation("T4", text, (*numbers, before[1].number), key_history.key))
+            violations += (
+                _shown_after_expire(oracle, key_history, read)
+                if key_history.rewritten
+                else _shown_after_ttl(key_history, read, skew_ms)
             )
-        for node, stored in oracle.replicas(story.key).items() if not story.rewritten else ():
-            for kept in stored.values:
-                place = None if kept.tombstone else story.writer(kept.value)
-                if place is None or story.writes[place].kind == "update":
+        for node, stored in oracle.replicas(key_history.key).items() if not key_history.rewritten else ():
+            for sibling in stored.values:
+                index = None if sibling.tombstone else key_history.writer(sibling.value)
+                if index is None or key_history.writes[index].kind == "update":
                     continue
-                write = story.writes[place]
-                if wrong := _wrong_expiry(write, kept.expires_at_ms, skew_ms):
+                write = key_history.writes[index]
+                if wrong := _wrong_expiry(write, sibling.expires_at_ms, skew_ms):
                     text = f"{node} at the end holds {name(write)} {wrong}"
-                    found.append(Violation("T4", text, (write.number,), story.key))
-    return found
+                    violations.append(Violation("T4", text, (write.number,), key_history.key))
+    return violations
 
 
 def nothing_hidden_comes_into_sight(oracle: Oracle) -> list[Violation]:
@@ -147,54 +164,57 @@ def nothing_hidden_comes_into_sight(oracle: Oracle) -> list[Violation]:
 
     A tombstone or an expired value hides older siblings from GET, so it must stay as long as they do.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for where, stored, at_ms in oracle.sets:
-        living = [one for one in stored.values if not (one.tombstone or 0 <= one.expires_at_ms <= at_ms)]
+        living = [
+            value for value in stored.values if not (value.tombstone or 0 <= value.expires_at_ms <= at_ms)
+        ]
         newest = max((stamp for _, stamp in stored.entries), default=0)
-        if living and all(one.dot[1] != newest for one in stored.values):
+        if living and all(value.dot[1] != newest for value in stored.values):
             text = f"{where} holds living values, and not the newest event that it knows of"
-            found.append(Violation("T6", text, (), stored.key))
-    return found
+            violations.append(Violation("T6", text, (), stored.key))
+    return violations
 
 
-def _shown_after_expire(oracle: Oracle, story: KeyHistory, read: Operation) -> Iterator[Violation]:
-    """Find values that a strict read shows although the time of every EXPIRE has passed."""
-    anew = [one for one in story.writes if one.kind == "expire" and one.outcome != "refused"]
+def _shown_after_expire(oracle: Oracle, key_history: KeyHistory, read: Operation) -> Iterator[Violation]:
+    """Find values that a strict-quorum read returns although the TTL of every EXPIRE has elapsed."""
+    expires = [write for write in key_history.writes if write.kind == "expire" and write.outcome != "refused"]
     if any(
-        one.outcome != "done" or read.start_ms <= one.end_ms + one.ttl_ms + 2 * oracle.setup.skew_ms
-        for one in anew
+        expire.outcome != "done" or read.start_ms <= expire.end_ms + expire.ttl_ms + 2 * oracle.setup.skew_ms
+        for expire in expires
     ):
         return
-    for write in story.writes_in(story.shown[read.number] & story.done):
-        last = next((one for one in anew if 0 <= write.end_ms < one.start_ms), None)
+    for write in key_history.writes_in(key_history.shown[read.number] & key_history.done):
+        last = next((expire for expire in expires if 0 <= write.end_ms < expire.start_ms), None)
         # Fallbacks may apply an EXPIRE to an older value, so only strict quorums count.
         if last is not None and is_strict(oracle, write, last) and is_strict(oracle, last, read):
             text = f"{name(read)} shows {name(write)}, whose time {name(last)} had set, and which was over"
-            yield Violation("T4", text, (read.number, write.number, last.number), story.key)
+            yield Violation("T4", text, (read.number, write.number, last.number), key_history.key)
 
 
-def _shown_after_ttl(story: KeyHistory, read: Operation, skew_ms: float) -> Iterator[Violation]:
+def _shown_after_ttl(key_history: KeyHistory, read: Operation, skew_ms: float) -> Iterator[Violation]:
     """Find values that a read shows after the time to live that their write asked for."""
-    for place in bits(story.shown[read.number]):
-        write = story.writes[place]
+    for index in bits(key_history.shown[read.number]):
+        write = key_history.writes[index]
         if write.ttl_ms < 0 or write.outcome != "done":
             continue
         over_ms = read.start_ms - (write.end_ms + write.ttl_ms)
         if over_ms > 2 * skew_ms:
             text = f"{name(read)} shows {name(write)}, whose time was over {over_ms:.0f} ms before"
-            yield Violation("T4", text, (read.number, write.number), story.key)
+            yield Violation("T4", text, (read.number, write.number), key_history.key)
 
 
-def _wrong_expiry(write: Operation, told_ms: int, skew_ms: float) -> str | None:
+def _wrong_expiry(write: Operation, expiry_ms: int, skew_ms: float) -> str | None:
+    """Describe how ``expiry_ms`` contradicts the TTL that the write requested; None if it does not."""
     if write.ttl_ms < 0:
-        return None if told_ms < 0 else "with an expiry, and none was asked for"
-    if told_ms < 0:
+        return None if expiry_ms < 0 else "with an expiry, and none was asked for"
+    if expiry_ms < 0:
         return "without an expiry"
-    early_ms = write.start_ms + write.ttl_ms - skew_ms - TICK_MS - told_ms
+    early_ms = write.start_ms + write.ttl_ms - skew_ms - TICK_MS - expiry_ms
     if early_ms > 0:
         return f"to expire {early_ms:.0f} ms earlier than asked for"
     if write.outcome == "done":
-        late_ms = told_ms - (write.end_ms + write.ttl_ms + skew_ms + TICK_MS)
+        late_ms = expiry_ms - (write.end_ms + write.ttl_ms + skew_ms + TICK_MS)
         if late_ms > 0:
             return f"to expire {late_ms:.0f} ms later than asked for"
     return None

@@ -1,4 +1,4 @@
-"""D1 and D6: a dot names one event, and merging is a join."""
+"""D1 and D6: a dot identifies one write, and merging version sets is a semilattice join."""
 
 from __future__ import annotations
 
@@ -21,30 +21,30 @@ def dots_are_unique(oracle: Oracle) -> list[Violation]:
     The check uses the dots of acknowledged writes, and of all recorded version sets.
     """
     known: dict[tuple[bytes, Dot], tuple[bytes | None, str, tuple[int, ...]]] = {}
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for key, dot, value, where, numbers in _recorded_dots(oracle):
         before = known.setdefault((key, dot), (value, where, numbers))
         if before[0] != value:
             text = f"the dot {dot} stands for {before[1]} and for {where}"
-            found.append(Violation("D1", text, before[2] + numbers, key))
-    return found
+            violations.append(Violation("D1", text, before[2] + numbers, key))
+    return violations
 
 
 def _recorded_dots(oracle: Oracle) -> Iterator[tuple[bytes, Dot, bytes | None, str, tuple[int, ...]]]:
     """Yield each recorded dot as (key, dot, value or None for a delete, description, operation numbers)."""
-    for key, story in oracle.stories.items():
-        for place, write in enumerate(story.writes):
+    for key, key_history in oracle.stories.items():
+        for index, write in enumerate(key_history.writes):
             if write.builds:
-                # The updates of one turn share a dot. The loop over the stored sets checks them.
+                # Updates in one event loop turn share a dot. The loop over stored sets checks them.
                 continue
-            for dot in story.dots[place]:
+            for dot in key_history.dots[index]:
                 yield key, dot, write.value, f"#{write.number}", (write.number,)
     for where, stored, _ in oracle.sets:
-        for one in stored.values:
-            if not one.tombstone:
-                yield stored.key, one.dot, one.value, f"a value held by {where}", ()
-            elif one.expires_at_ms == NEVER:
-                yield stored.key, one.dot, None, f"a value held by {where}", ()
+        for value in stored.values:
+            if not value.tombstone:
+                yield stored.key, value.dot, value.value, f"a value held by {where}", ()
+            elif value.expires_at_ms == NEVER:
+                yield stored.key, value.dot, None, f"a value held by {where}", ()
 
 
 def merge_is_a_join(oracle: Oracle, merge: Merge = versions.merge) -> list[Violation]:
@@ -57,41 +57,43 @@ def merge_is_a_join(oracle: Oracle, merge: Merge = versions.merge) -> list[Viola
     for where, stored, _ in oracle.sets:
         if stored.encoded:
             by_key.setdefault(stored.key, {}).setdefault(stored.encoded, where)
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for key, sets in by_key.items():
-        one = b""
+        forward = b""
         for encoded in sets:
-            one = merge(one, encoded)
-        other = b""
+            forward = merge(forward, encoded)
+        backward = b""
         for encoded in reversed(sets):
-            other = merge(encoded, other)
-        if one != other:
+            backward = merge(encoded, backward)
+        if forward != backward:
             text = f"the sets of {', '.join(sets.values())} merge to different sets in different orders"
-            found.append(Violation("D6", text, (), key))
+            violations.append(Violation("D6", text, (), key))
         for encoded, where in sets.items():
-            if merge(one, encoded) != one or merge(encoded, one) != one:
-                found.append(Violation("D6", f"the merge of all has not what {where} has", (), key))
+            if merge(forward, encoded) != forward or merge(encoded, forward) != forward:
+                violations.append(Violation("D6", f"the merge of all has not what {where} has", (), key))
         if not oracle.settled:
             continue
-        kept = b""
+        required = b""
         for encoded in _surviving_sets(oracle, key):
-            kept = merge(kept, encoded)
+            required = merge(required, encoded)
         for node, stored in oracle.replicas(key).items():
             encoded = stored.encoded
             if (
                 encoded
-                and merge(encoded, kept) != encoded
-                and _unexpired_values(oracle, encoded) != _unexpired_values(oracle, kept)
+                and merge(encoded, required) != encoded
+                and _unexpired_values(oracle, encoded) != _unexpired_values(oracle, required)
             ):
-                found.append(Violation("D6", f"{node} at the end has less than all that was seen", (), key))
-    return found
+                violations.append(
+                    Violation("D6", f"{node} at the end has less than all that was seen", (), key)
+                )
+    return violations
 
 
 def _surviving_sets(oracle: Oracle, key: bytes) -> Iterator[bytes]:
     """Yield the recorded version sets of a key that the replicas must include at the end.
 
     A set is skipped if its disk lost data later, because it may have been the only copy of an unacknowledged
-    write. If the run forgets deletes or has a flush, only the final sets count.
+    write. If the run purges tombstones or has a flush, only the final sets count.
     """
     for stored in oracle.replicas(key).values():
         yield stored.encoded
@@ -100,15 +102,15 @@ def _surviving_sets(oracle: Oracle, key: bytes) -> Iterator[bytes]:
             recovery.node in fault.nodes and (fault.kind in _SET_LOSS_FAULTS or fault.end_ms < 0)
             for fault in oracle.overlapping(recovery.at_ms, oracle.end_ms)
         ):
-            yield from (one.encoded for one in recovery.sets if one.key == key and one.encoded)
+            yield from (stored.encoded for stored in recovery.sets if stored.key == key and stored.encoded)
 
 
 def _unexpired_values(oracle: Oracle, encoded: bytes) -> list[versions.Value]:
-    """The unexpired values of a version set, without the tombstones that a node may forget."""
+    """The unexpired values of a version set, without the tombstones that a node may purge."""
     now_ms = oracle.end_ms + oracle.setup.skew_ms
     return [
-        one
-        for one in versions.decode(encoded)[1]
-        if not 0 <= one.expires_at_ms <= now_ms
-        and not (one.flags & versions.TOMBSTONE and (oracle.setup.forgets or one.kind == typed.EXPIRED))
+        value
+        for value in versions.decode(encoded)[1]
+        if not 0 <= value.expires_at_ms <= now_ms
+        and not (value.flags & versions.TOMBSTONE and (oracle.setup.forgets or value.kind == typed.EXPIRED))
     ]

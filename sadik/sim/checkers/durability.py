@@ -17,34 +17,36 @@ def acknowledged_is_durable(oracle: Oracle) -> list[Violation]:
 
     The check compares each recorded recovery with the dots of the node's writes. D2 checks the whole cluster.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for recovery in oracle.history.recoveries:
         if recovery.cause not in ("crash", "power_cut", "sync_failed") or oracle.setup.durability == "memory":
             continue
-        kept_ms = recovery.since_ms
+        durable_ms = recovery.since_ms
         if recovery.cause != "crash":
-            kept_ms = oracle.synced_before(recovery.since_ms)
+            durable_ms = oracle.synced_before(recovery.since_ms)
             if oracle.setup.durability == "interval":
                 # A paused node does not sync. After a failed sync, a node does not sync until it restarts.
                 gaps = [
-                    *oracle.overlapping(kept_ms, recovery.since_ms, ("pause",)),
+                    *oracle.overlapping(durable_ms, recovery.since_ms, ("pause",)),
                     *oracle.overlapping(0, recovery.since_ms, ("sync_failed",)),
                 ]
-                mine = [one for one in gaps if recovery.node in one.nodes]
-                kept_ms = min([kept_ms, *(oracle.synced_before(one.start_ms) for one in mine)])
+                own_gaps = [gap for gap in gaps if recovery.node in gap.nodes]
+                durable_ms = min(
+                    [durable_ms, *(oracle.synced_before(own_gap.start_ms) for own_gap in own_gaps)]
+                )
         held = {stored.key: stored for stored in recovery.sets}
-        for story, write in _promised_writes(oracle, recovery, kept_ms):
-            if not _has_write(story, held.get(story.key), write, recovery, oracle.setup.forgets):
+        for key_history, write in _promised_writes(oracle, recovery, durable_ms):
+            if not _has_write(key_history, held.get(key_history.key), write, recovery, oracle.setup.forgets):
                 text = f"{describe_recovery(recovery)} has not {name(write)}, which it acknowledged before"
-                found.append(Violation("S1", text, (write.number,), story.key))
-    return found
+                violations.append(Violation("S1", text, (write.number,), key_history.key))
+    return violations
 
 
 def _promised_writes(
-    oracle: Oracle, recovery: Recovery, kept_ms: float
+    oracle: Oracle, recovery: Recovery, durable_ms: float
 ) -> Iterator[tuple[KeyHistory, Operation]]:
-    """Writes that a node must still have."""
-    # Skip the writes that an earlier power cut, a replaced disk or bit rot may have taken.
+    """Yield the writes that the node acknowledged by ``durable_ms``, and must still have."""
+    # Skip the writes that an earlier power cut, a replaced disk or bit rot may have destroyed.
     since_ms = 0.0
     for fault in oracle.history.faults:
         if recovery.node in fault.nodes and fault.start_ms <= recovery.at_ms:
@@ -57,34 +59,44 @@ def _promised_writes(
         for one in oracle.history.recoveries
         if one.node == recovery.node and one.at_ms < recovery.at_ms and one.cause != "crash"
     ]
-    for story in oracle.stories.values():
-        for place in range(len(story.writes)):
-            write = story.writes[place]
-            acked = write.outcome == "done" and recovery.node in write.primaries and write.end_ms <= kept_ms
-            if not acked or write.start_ms < since_ms or not story.dots[place] or write.kind == "expire":
+    for key_history in oracle.stories.values():
+        for index in range(len(key_history.writes)):
+            write = key_history.writes[index]
+            acked = (
+                write.outcome == "done" and recovery.node in write.primaries and write.end_ms <= durable_ms
+            )
+            if (
+                not acked
+                or write.start_ms < since_ms
+                or not key_history.dots[index]
+                or write.kind == "expire"
+            ):
                 continue
-            placed = oracle.owners_between(story.key, write.start_ms, recovery.at_ms)
-            if not all(recovery.node in owners for owners in placed):
+            primary_lists = oracle.owners_between(key_history.key, write.start_ms, recovery.at_ms)
+            if not all(recovery.node in primaries for primaries in primary_lists):
                 # The node may have removed the key after it moved to new primaries.
                 continue
             if not any(synced < write.end_ms <= end for synced, end in earlier):
-                yield story, write
+                yield key_history, write
 
 
 def _has_write(
-    story: KeyHistory, stored: StoredSet | None, write: Operation, recovery: Recovery, forgets: bool
+    key_history: KeyHistory, stored: StoredSet | None, write: Operation, recovery: Recovery, forgets: bool
 ) -> bool:
+    """Whether a recovered version set includes a write, or legitimately lacks its value."""
     if stored is None:
-        # A forgotten delete leaves no record.
-        gone = story.explained(0, recovery.at_ms) if forgets else story.gone(recovery.at_ms)
-        return bool(gone >> story.bit[write.number] & 1)
+        # A purged tombstone leaves no record.
+        gone = key_history.explained(0, recovery.at_ms) if forgets else key_history.gone(recovery.at_ms)
+        return bool(gone >> key_history.bit[write.number] & 1)
     if not stored.readable:
         return False
     entries = dict(stored.entries)
-    if any(entries.get(actor, 0) >= stamp for actor, stamp in story.dots[story.bit[write.number]]):
+    if any(
+        entries.get(actor, 0) >= stamp for actor, stamp in key_history.dots[key_history.bit[write.number]]
+    ):
         return True
-    shown = story.explained(story.mask_of(stored), recovery.at_ms)
-    return bool(shown >> story.bit[write.number] & 1)
+    shown = key_history.explained(key_history.mask_of(stored), recovery.at_ms)
+    return bool(shown >> key_history.bit[write.number] & 1)
 
 
 def recovery_is_legal(oracle: Oracle) -> list[Violation]:
@@ -92,24 +104,26 @@ def recovery_is_legal(oracle: Oracle) -> list[Violation]:
 
     The engine's tests check this for every prefix, torn end and flipped bit of a segment.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for recovery in oracle.history.recoveries:
         where = describe_recovery(recovery)
         known: set[bytes] = set()
         for stored in recovery.sets:
             if not stored.key:
-                found.append(Violation("S2", f"{where} has a record with an empty key"))
+                violations.append(Violation("S2", f"{where} has a record with an empty key"))
             if stored.key in known:
-                found.append(Violation("S2", f"{where} has a key twice", (), stored.key))
+                violations.append(Violation("S2", f"{where} has a key twice", (), stored.key))
             known.add(stored.key)
-            for one in stored.values:
-                story = oracle.story(stored.key)
+            for value in stored.values:
+                key_history = oracle.story(stored.key)
                 wrong = (
-                    None if one.tombstone else why_not_written(story, stored.key, one.value, recovery.at_ms)
+                    None
+                    if value.tombstone
+                    else why_not_written(key_history, stored.key, value.value, recovery.at_ms)
                 )
                 if wrong:
-                    found.append(Violation("S2", f"{where} has a value that {wrong}", (), stored.key))
-    return found
+                    violations.append(Violation("S2", f"{where} has a value that {wrong}", (), stored.key))
+    return violations
 
 
 def derived_files_are_not_trusted(oracle: Oracle) -> list[Violation]:
@@ -118,14 +132,14 @@ def derived_files_are_not_trusted(oracle: Oracle) -> list[Violation]:
     Keys that were unreadable before are skipped. At the end of a log, bit rot looks like a torn write, so an
     older record may become the newest one.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for recovery in oracle.history.recoveries:
         if recovery.cause not in ("derived", "crash") or recovery.before is None:
             continue
-        before = {one.key: (one.readable, one.entries, one.values) for one in recovery.before}
-        after = {one.key: (one.readable, one.entries, one.values) for one in recovery.sets}
+        before = {stored.key: (stored.readable, stored.entries, stored.values) for stored in recovery.before}
+        after = {stored.key: (stored.readable, stored.entries, stored.values) for stored in recovery.sets}
         for key in dict.fromkeys([*before, *after]):
             if before.get(key, (True,))[0] and before.get(key) != after.get(key):
                 text = f"{describe_recovery(recovery)} has something else than before"
-                found.append(Violation("S3", text, (), key))
-    return found
+                violations.append(Violation("S3", text, (), key))
+    return violations

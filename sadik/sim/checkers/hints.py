@@ -9,40 +9,40 @@ from sadik.sim.history import Fault, Hints, NodeEnd
 def hints_are_accounted_for(oracle: Oracle) -> list[Violation]:
     """H1: a node's stored hints equal the sum of its delivered, expired, dropped and waiting hints.
 
-    At the end hints wait only if a node never came back. No hint expires early. Hints are dropped only after
-    a damaged or full disk, a removed node, or a move.
+    At the end hints are still waiting only if a node never came back. No hint expires early. Hints are
+    dropped only after a damaged or full disk, the removal of a node, or rebalancing.
 
-    C1 and D2 check that hints reach their owners, and M6 that they reach no other node.
+    C1 and D2 check that hints reach their primaries, and M6 that they reach no other node.
     """
     end = oracle.history.end
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for node in [] if end is None else end.nodes:
         if node.hints is not None:
-            found += [
+            violations += [
                 Violation("H1", f"{node.node}: {text}") for text in _hint_errors(oracle, node, node.hints)
             ]
-    return found
+    return violations
 
 
 def _hint_errors(oracle: Oracle, node: NodeEnd, hints: Hints) -> list[str]:
-    found: list[str] = []
+    errors: list[str] = []
     if min(hints) < 0 or hints.stored != hints.delivered + hints.expired + hints.dropped + hints.present:
-        found.append(f"the accounts of hints do not add up: {hints}")
+        errors.append(f"the accounts of hints do not add up: {hints}")
     if hints.present and not any(fault.kind in ENDS and fault.end_ms < 0 for fault in oracle.history.faults):
-        found.append(f"{hints.present} hints are not delivered though all nodes are back")
+        errors.append(f"{hints.present} hints are not delivered though all nodes are back")
     if hints.expired and not _may_expire(oracle):
-        found.append(f"{hints.expired} hints expired before their time")
+        errors.append(f"{hints.expired} hints expired before their time")
     if (
         hints.dropped
         and not (oracle.history.removed or oracle.moves)
-        and not any(_may_drop_hints(one, node.node) for one in oracle.history.faults)
+        and not any(_may_drop_hints(fault, node.node) for fault in oracle.history.faults)
     ):
-        found.append(f"{hints.dropped} hints were dropped, and the disk was never damaged or full")
-    return found
+        errors.append(f"{hints.dropped} hints were dropped, and the disk was never damaged or full")
+    return errors
 
 
 def _may_expire(oracle: Oracle) -> bool:
-    starts = [one.start_ms for one in oracle.history.operations]
+    starts = [operation.start_ms for operation in oracle.history.operations]
     lasted_ms = oracle.end_ms - min(starts, default=oracle.end_ms)
     return lasted_ms + 2 * oracle.setup.skew_ms >= oracle.setup.hint_life_ms
 

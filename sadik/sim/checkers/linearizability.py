@@ -1,10 +1,14 @@
-"""A1: the requests of an exact bucket fit into one order that respects real time.
+"""A1: the requests to a strongly consistent bucket are linearizable.
 
-Keys that share no request are judged apart. A *point* of the search is the set of requests that have their
-place, and the keys after them. A request with an unknown outcome may get a place at any time after its start,
-or none. A refused request gets none. An expiry is a change of the keys, so an expired key never comes back.
+The checker searches for a serial order of the requests that respects real time, and in which the model
+(``sim/exact/model.py``) gives the recorded replies. Keys that share no request are checked independently.
 
-Source: Wing and Gong (1993) for the search, and Lowe (2017) for the memory of points that were tried.
+A *point* of the search is the set of requests linearized so far (the bit mask ``placed``), and the state of
+the keys after them. A request with an unknown outcome may be linearized at any time after its start, or
+never; doing so is a *guess*. A refused request is never linearized. Expiry is a state change, so an expired
+key never comes back.
+
+Source: Wing and Gong (1993) for the search, and Lowe (2017) for memoizing the points that were tried.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ _COMPARISONS_MAX: Final = 30_000_000
 POINTS_MAX: Final = 30_000
 """The search gives up after so many points."""
 _GUESS_COSTS: Final = 4
-"""In the search, one request of unknown outcome costs as much as going back by this many answers."""
+"""In the search's priority queue, one guess costs as much as backtracking over this many requests."""
 
 State = tuple[tuple[str, model.LiveKey], ...]
 
@@ -45,17 +49,17 @@ class SearchVerdict(NamedTuple):
 
 def requests_are_linearizable(oracle: Oracle) -> list[Violation]:
     """A1: each answered request has taken effect once, at one instant between its start and its end."""
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for requests in groups_of(oracle.history.exact):
         stuck, state, is_sure = search(requests, oracle.setup.skew_ms)
         if stuck is not None and not is_sure:
             oracle.undecided += 1
         elif stuck is not None:
-            held = ", ".join(f"{key} = {one.value!r}" for key, one in state) or "no key"
+            held = ", ".join(f"{key} = {live.value!r}" for key, live in state) or "no key"
             text = f"no order has a place for #{stuck.number} {'; '.join(stuck.commands)} at {stuck.node}"
             text += f", which got {stuck.replies}; the longest order ends with {held}"
-            found.append(Violation("A1", text, (stuck.number,), _keys(stuck)[0].encode()))
-    return found
+            violations.append(Violation("A1", text, (stuck.number,), _keys(stuck)[0].encode()))
+    return violations
 
 
 def _keys(request: ExactRequest) -> list[str]:
@@ -67,24 +71,26 @@ def groups_of(requests: Sequence[ExactRequest]) -> list[list[ExactRequest]]:
 
     Refused requests and unanswered reads are left out.
     """
-    counting = [
-        one for one in requests if one.outcome == "done" or (one.outcome == "unknown" and _writes(one))
+    relevant = [
+        request
+        for request in requests
+        if request.outcome == "done" or (request.outcome == "unknown" and _writes(request))
     ]
     together: dict[str, frozenset[str]] = {}
-    for request in counting:
+    for request in relevant:
         joined = frozenset(other for key in _keys(request) for other in together.get(key, (key,)))
         together.update(dict.fromkeys(joined, joined))
     groups: dict[frozenset[str], list[ExactRequest]] = {}
-    for request in counting:
+    for request in relevant:
         groups.setdefault(together[_keys(request)[0]], []).append(request)
     return list(groups.values())
 
 
 def search(requests: Sequence[ExactRequest], skew_ms: float, points_max: int = POINTS_MAX) -> SearchVerdict:
-    """Look for an order of some requests, which are sorted by their starts."""
-    answered = [one for one in requests if one.outcome == "done"]
-    unknown = [one for one in requests if one.outcome == "unknown"]
-    # For each point, the sets of unknown requests that have led to it.
+    """Search for a linearization of ``requests``, which are sorted by start time."""
+    answered = [request for request in requests if request.outcome == "done"]
+    unknown = [request for request in requests if request.outcome == "unknown"]
+    # For each point, the sets of guesses (as bit masks) with which it has been reached.
     tried: dict[tuple[int, State], list[int]] = {}
     heap: list[tuple[int, int, int, int, State]] = [(0, 0, 0, 0, ())]
     serial, everything = count(1), (1 << len(answered)) - 1
@@ -95,8 +101,8 @@ def search(requests: Sequence[ExactRequest], skew_ms: float, points_max: int = P
         nonlocal comparisons
         known = tried.setdefault((placed, state), [])
         comparisons += len(known)
-        # A point with fewer guesses can do all that this one can.
-        if not any(one & guessed == one for one in known):
+        # The same point with a subset of these guesses allows every continuation that this one does.
+        if not any(subset & guessed == subset for subset in known):
             known.append(guessed)
             cost = _GUESS_COSTS * guessed.bit_count() - placed.bit_count()
             heapq.heappush(heap, (cost, -next(serial), placed, guessed, state))
@@ -110,21 +116,21 @@ def search(requests: Sequence[ExactRequest], skew_ms: float, points_max: int = P
         if placed.bit_count() > best[0].bit_count():
             best = placed, state
         ready, until_ms = _next_candidates(answered, placed)
-        moves = [
-            (place, after)
-            for place in ready
-            for after in _states_after(answered[place], state, until_ms, skew_ms)
+        steps = [
+            (index, after)
+            for index in ready
+            for after in _states_after(answered[index], state, until_ms, skew_ms)
         ]
-        reads = [move for move in moves if move[1] == state and not _writes(answered[move[0]])]
-        # A read that fits changes nothing, so no order needs it later.
-        for place, after in reads[:1] or reversed(moves):
-            add(placed | 1 << place, guessed, after)
-        for place, request in enumerate(() if reads else unknown):
-            if not guessed >> place & 1 and request.start_ms <= until_ms:
+        reads = [step for step in steps if step[1] == state and not _writes(answered[step[0]])]
+        # A read that matches the state changes nothing, so linearize it now, and try nothing else.
+        for index, after in reads[:1] or reversed(steps):
+            add(placed | 1 << index, guessed, after)
+        for index, request in enumerate(() if reads else unknown):
+            if not guessed >> index & 1 and request.start_ms <= until_ms:
                 for after in _states_after(request, state, until_ms, skew_ms):
-                    add(placed, guessed | 1 << place, after)
-    left = [answered[place] for place in _next_candidates(answered, best[0])[0]]
-    return SearchVerdict(min(left, key=lambda one: one.end_ms), best[1], not heap)
+                    add(placed, guessed | 1 << index, after)
+    candidates = [answered[index] for index in _next_candidates(answered, best[0])[0]]
+    return SearchVerdict(min(candidates, key=lambda request: request.end_ms), best[1], not heap)
 
 
 def _writes(request: ExactRequest) -> bool:
@@ -132,18 +138,18 @@ def _writes(request: ExactRequest) -> bool:
 
 
 def _next_candidates(answered: Sequence[ExactRequest], placed: int) -> tuple[list[int], float]:
-    """The answered requests that may come next, and the time by which one of them must have come."""
+    """Return the indexes of the answered requests that may be linearized next, and their earliest end."""
     ready: list[int] = []
     pipelines: set[int] = set()
     until_ms = FOREVER
-    for place in range((~placed & (placed + 1)).bit_length() - 1, len(answered)):
-        request = answered[place]
+    for index in range((~placed & (placed + 1)).bit_length() - 1, len(answered)):
+        request = answered[index]
         if request.start_ms > until_ms:
             break
-        if not placed >> place & 1:
+        if not placed >> index & 1:
             until_ms = min(until_ms, request.end_ms)
             if request.after < 0 or request.after not in pipelines:
-                ready.append(place)
+                ready.append(index)
                 pipelines.add(request.after)
     return ready, until_ms
 
@@ -154,12 +160,12 @@ def _states_after(request: ExactRequest, state: State, until_ms: float, skew_ms:
     clock = request.start_ms - skew_ms - TICK_MS, end_ms + skew_ms + TICK_MS
     used = _keys(request)
     choices: list[tuple[tuple[str, model.LiveKey] | None, ...]] = []
-    for one in state:
-        expiry = one[1].expiry
-        if expiry is None or one[0] not in used or until_ms + skew_ms + TICK_MS < expiry[0]:
-            choices.append((one,))
+    for entry in state:
+        expiry = entry[1].expiry
+        if expiry is None or entry[0] not in used or until_ms + skew_ms + TICK_MS < expiry[0]:
+            choices.append((entry,))
         else:
-            choices.append((None,) if clock[0] > expiry[1] else (one, None))
+            choices.append((None,) if clock[0] > expiry[1] else (entry, None))
     for choice in product(*choices):
         keys = dict(filter(None, choice))
         if request.watched and model.run(keys, ("GET", request.watched[0]), clock) != request.watched[1]:

@@ -30,8 +30,8 @@ class _LostWrite(NamedTuple):
 def nothing_is_lost(oracle: Oracle) -> list[Violation]:
     """D2: at the end, every live primary and every read shows each acknowledged write.
 
-    A write may also be replaced, deleted or expired. It is excused if all nodes that acknowledged it may have
-    lost it (``Oracle.excused``). That needs more faults than Sadik promises to survive.
+    A write may also be replaced, deleted or expired. It is exempt if all nodes that acknowledged it may have
+    lost it (``Oracle.excused``). That takes more faults than Sadik promises to survive.
     """
     return [
         Violation(
@@ -50,16 +50,16 @@ def no_tombstone_outlives_its_turn(oracle: Oracle) -> list[Violation]:
 
     This reports those losses of D2 that a delete may have caused.
     """
-    found: list[Violation] = []
-    for story, write, view in _losses(oracle):
-        bit = 1 << story.bit[write.number]
-        for delete in story.writes_in(story.deletes):
-            above = story.below[story.bit[delete.number]] & bit
+    violations: list[Violation] = []
+    for key_history, write, view in _losses(oracle):
+        bit = 1 << key_history.bit[write.number]
+        for delete in key_history.writes_in(key_history.deletes):
+            above = key_history.below[key_history.bit[delete.number]] & bit
             if not above and delete.start_ms < write.start_ms and not view.shown:
                 text = f"{name(write)} is lost from {view.where}, perhaps to the older {name(delete)}"
-                found.append(Violation("T2", text, (write.number, delete.number), story.key))
+                violations.append(Violation("T2", text, (write.number, delete.number), key_history.key))
                 break
-    return found
+    return violations
 
 
 def verdicts_are_true(oracle: Oracle) -> list[Violation]:
@@ -67,63 +67,65 @@ def verdicts_are_true(oracle: Oracle) -> list[Violation]:
 
     D2 checks acknowledged writes. A write with an unknown outcome may be present or absent.
     """
-    found: list[Violation] = []
-    for story in oracle.stories.values():
-        if not story.refused:
+    violations: list[Violation] = []
+    for key_history in oracle.stories.values():
+        if not key_history.refused:
             continue
-        for read in story.reads:
-            for write in story.writes_in(story.shown[read.number] & story.refused):
+        for read in key_history.reads:
+            for write in key_history.writes_in(key_history.shown[read.number] & key_history.refused):
                 text = f"{name(write)} was refused ({write.reason}), and {name(read)} shows it"
-                found.append(Violation("D3", text, (write.number, read.number), story.key))
+                violations.append(Violation("D3", text, (write.number, read.number), key_history.key))
     for where, stored, _ in oracle.sets:
-        story_of = oracle.story(stored.key)
-        if story_of is None or not story_of.refused:
+        stored_history = oracle.story(stored.key)
+        if stored_history is None or not stored_history.refused:
             continue
-        dots = {one.dot for one in stored.values}
-        shown = story_of.mask_of(stored)
-        for write in story_of.writes_in(story_of.refused):
-            if shown >> story_of.bit[write.number] & 1 or not dots.isdisjoint(write.dots):
+        dots = {value.dot for value in stored.values}
+        shown = stored_history.mask_of(stored)
+        for write in stored_history.writes_in(stored_history.refused):
+            if shown >> stored_history.bit[write.number] & 1 or not dots.isdisjoint(write.dots):
                 text = f"{name(write)} was refused ({write.reason}), and {where} holds it"
-                found.append(Violation("D3", text, (write.number,), stored.key))
-    return found
+                violations.append(Violation("D3", text, (write.number,), stored.key))
+    return violations
 
 
 def _losses(oracle: Oracle) -> Iterator[_LostWrite]:
-    for story in oracle.stories.values():
+    for key_history in oracle.stories.values():
         wanted = sum(
-            1 << place
-            for place, one in enumerate(story.writes)
-            if one.outcome == "done" and one.value is not None and one.kind != "expire"
+            1 << index
+            for index, write in enumerate(key_history.writes)
+            if write.outcome == "done" and write.value is not None and write.kind != "expire"
         )
         if not wanted:
             continue
         lost_before = 0
-        for view in _final_views(oracle, story):
-            lost = wanted & ~story.explained(view.shown, view.at_ms) & ~lost_before
+        for view in _final_views(oracle, key_history):
+            lost = wanted & ~key_history.explained(view.shown, view.at_ms) & ~lost_before
             lost_before |= lost
-            for write in story.writes_in(lost):
+            for write in key_history.writes_in(lost):
                 if not oracle.excused(write):
-                    yield _LostWrite(story, write, view)
+                    yield _LostWrite(key_history, write, view)
 
 
-def _final_views(oracle: Oracle, story: KeyHistory) -> Iterator[_FinalView]:
+def _final_views(oracle: Oracle, key_history: KeyHistory) -> Iterator[_FinalView]:
     """Yield a key as each replica and each final read shows it.
 
     Replicas that never converged count together as one view.
     """
     replicas = {
-        node: story.mask_of(stored) for node, stored in oracle.replicas(story.key).items() if stored.readable
+        node: key_history.mask_of(stored)
+        for node, stored in oracle.replicas(key_history.key).items()
+        if stored.readable
     }
     if oracle.settled:
         for node, shown in replicas.items():
             yield _FinalView(f"{node} at the end", shown, oracle.end_ms)
     elif replicas:
         yield _FinalView(f"not one of {', '.join(replicas)}", reduce(or_, replicas.values()), oracle.end_ms)
-    for read in story.reads:
+    for read in key_history.reads:
         if oracle.is_final(read) and not (read.newest_only and read.values):
-            yield _FinalView(name(read), story.shown[read.number], read.end_ms, (read.number,))
+            yield _FinalView(name(read), key_history.shown[read.number], read.end_ms, (read.number,))
 
 
 def _numbers_shown(loss: _LostWrite) -> str:
-    shown = ", ".join(f"#{one.number}" for one in loss.story.writes_in(loss.view.shown))
+    shown = ", ".join(f"#{write.number}" for write in loss.story.writes_in(loss.view.shown))
     return shown or "nothing"

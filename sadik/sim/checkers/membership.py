@@ -22,7 +22,7 @@ def the_layout_is_agreed(oracle: Oracle) -> list[Violation]:
     end = oracle.history.end
     if end is None or not end.nodes:
         return []
-    found: list[str] = []
+    errors: list[str] = []
     layouts: dict[tuple[str, int, tuple[str, ...]], list[str]] = {}
     for node in end.nodes:
         layout = node.layout_digest, node.layout_version, tuple(sorted(node.members))
@@ -32,19 +32,19 @@ def the_layout_is_agreed(oracle: Oracle) -> list[Violation]:
             f"{', '.join(nodes)}: {digest[:8]} of version {version}"
             for (digest, version, _), nodes in layouts.items()
         )
-        found.append(f"nodes have different layouts: {shown}")
+        errors.append(f"nodes have different layouts: {shown}")
     if end.agreed_ms < 0:
-        found.append("nodes never agreed on one layout")
+        errors.append("nodes never agreed on one layout")
     elif end.agreed_ms - end.changed_ms > oracle.setup.agree_within_ms:
-        found.append(f"nodes agreed on a layout only after {end.agreed_ms - end.changed_ms:.0f} ms")
+        errors.append(f"nodes agreed on a layout only after {end.agreed_ms - end.changed_ms:.0f} ms")
     members = end.nodes[0].members
-    for place, primaries in end.partitions:
+    for partition, primaries in end.partitions:
         count = min(oracle.setup.n, len(members))
         if len(primaries) != count or len(set(primaries)) != count or not set(primaries) <= set(members):
-            found.append(
-                f"partition {place.decode()} has the primaries {', '.join(primaries)}, not {count} nodes"
+            errors.append(
+                f"partition {partition.decode()} has the primaries {', '.join(primaries)}, not {count} nodes"
             )
-    return [Violation("M1", text) for text in found]
+    return [Violation("M1", text) for text in errors]
 
 
 def failures_are_told_from_health(oracle: Oracle) -> list[Violation]:
@@ -56,71 +56,80 @@ def failures_are_told_from_health(oracle: Oracle) -> list[Violation]:
     within_ms = oracle.setup.detect_within_ms
     if not within_ms:
         return []
-    false = [one for one in oracle.history.suspicions if not _is_justified(oracle, one, within_ms)]
-    found: list[Violation] = []
-    if len(false) > oracle.setup.false_suspicions_max:
-        shown = ", ".join(f"{one.node} by {one.by} at {one.start_ms:.0f}" for one in false[:5])
-        text = f"{len(false)} times a node was taken for down and no fault touched it: {shown}"
-        found.append(Violation("M2", text))
+    unjustified = [
+        suspicion
+        for suspicion in oracle.history.suspicions
+        if not _is_justified(oracle, suspicion, within_ms)
+    ]
+    violations: list[Violation] = []
+    if len(unjustified) > oracle.setup.false_suspicions_max:
+        shown = ", ".join(
+            f"{suspicion.node} by {suspicion.by} at {suspicion.start_ms:.0f}" for suspicion in unjustified[:5]
+        )
+        text = f"{len(unjustified)} times a node was taken for down and no fault touched it: {shown}"
+        violations.append(Violation("M2", text))
     for fault in oracle.history.faults:
         until_ms = fault.start_ms + within_ms
         if fault.until_ms <= until_ms or until_ms > oracle.end_ms:
             continue
         for node in fault.nodes:
             if _is_silent(oracle, fault, node, until_ms):
-                found += [
+                violations += [
                     Violation("M2", f"{node} was down from {fault.start_ms:.0f}, and {by} took it for up")
                     for by in oracle.setup.nodes
                     if by != node
                     and _is_healthy(oracle, by, fault.start_ms, until_ms)
                     and not _suspects(oracle, by, node, until_ms)
                 ]
-    return found
+    return violations
 
 
-def _is_justified(oracle: Oracle, one: Suspicion, within_ms: float) -> bool:
+def _is_justified(oracle: Oracle, suspicion: Suspicion, within_ms: float) -> bool:
+    """Whether a fault or a normal reconnection explains a suspicion."""
     # If two nodes dial each other, one swaps its link for the other's. That suspicion lasts no time.
     return (
-        one.end_ms == one.start_ms
-        or _is_caused_by_rejoin(oracle, one, within_ms)
-        or _has_just_come_up(oracle, one)
-        or _has_fault(oracle, {one.by, one.node}, one.start_ms - within_ms, one.start_ms)
+        suspicion.end_ms == suspicion.start_ms
+        or _is_caused_by_rejoin(oracle, suspicion, within_ms)
+        or _has_just_come_up(oracle, suspicion)
+        or _has_fault(
+            oracle, {suspicion.by, suspicion.node}, suspicion.start_ms - within_ms, suspicion.start_ms
+        )
     )
 
 
-def _is_caused_by_rejoin(oracle: Oracle, one: Suspicion, within_ms: float) -> bool:
+def _is_caused_by_rejoin(oracle: Oracle, suspicion: Suspicion, within_ms: float) -> bool:
     """Whether a suspicion comes from a node that joins with an empty disk.
 
     Such a node closes its first links once it has an identity record. A restored disk may be empty too.
     """
     return any(
         recovery.cause in ("wiped", "restored")
-        and recovery.node in (one.by, one.node)
-        and one.start_ms <= recovery.at_ms <= one.end_ms
-        and one.start_ms >= recovery.at_ms - within_ms
+        and recovery.node in (suspicion.by, suspicion.node)
+        and suspicion.start_ms <= recovery.at_ms <= suspicion.end_ms
+        and suspicion.start_ms >= recovery.at_ms - within_ms
         for recovery in oracle.history.recoveries
     )
 
 
-def _has_just_come_up(oracle: Oracle, one: Suspicion) -> bool:
+def _has_just_come_up(oracle: Oracle, suspicion: Suspicion) -> bool:
     """Whether a short suspicion follows right after a new link.
 
     Two nodes that dial each other may each keep the link that the other drops. Then they dial again.
     """
     return any(
-        other.by == one.by
-        and other.node == one.node
-        and 0 <= one.start_ms - other.end_ms <= _CROSSED_DIAL_MS
-        and 0 <= one.end_ms - one.start_ms <= 5 * _CROSSED_DIAL_MS
+        other.by == suspicion.by
+        and other.node == suspicion.node
+        and 0 <= suspicion.start_ms - other.end_ms <= _CROSSED_DIAL_MS
+        and 0 <= suspicion.end_ms - suspicion.start_ms <= 5 * _CROSSED_DIAL_MS
         for other in oracle.history.suspicions
-        if other is not one
+        if other is not suspicion
     )
 
 
 def _has_fault(oracle: Oracle, nodes: set[str], start_ms: float, end_ms: float) -> bool:
     """Whether a fault of these nodes overlaps the interval.
 
-    A slow path counts for ever, because its late packets hold up their connections after the fault.
+    A slow path counts forever, because its late packets delay their connections after the fault ends.
     """
     return any(
         nodes & {*fault.nodes, *fault.others}
@@ -133,31 +142,32 @@ def _has_fault(oracle: Oracle, nodes: set[str], start_ms: float, end_ms: float) 
 def _is_silent(oracle: Oracle, fault: Fault, node: str, until_ms: float) -> bool:
     """Whether a node sent nothing from the start of a fault until ``until_ms``.
 
-    The node's runs decide, because a crash may strike late, and a paused node may be killed and restarted.
+    The node's recorded runs (process lifetimes) decide, because a crash may take effect late, and a paused
+    node may be killed and restarted.
     """
     if fault.kind not in (*ENDS, "pause"):
         return False
-    runs = [one for one in oracle.history.runs if one.node == node and one.start_ms <= until_ms]
+    runs = [run for run in oracle.history.runs if run.node == node and run.start_ms <= until_ms]
     if fault.kind == "pause":
-        return all(one.start_ms <= fault.start_ms for one in runs)
-    return all(0 <= one.end_ms <= fault.start_ms for one in runs)
+        return all(run.start_ms <= fault.start_ms for run in runs)
+    return all(0 <= run.end_ms <= fault.start_ms for run in runs)
 
 
 def _suspects(oracle: Oracle, by: str, node: str, at_ms: float) -> bool:
     return any(
-        one.by == by
-        and one.node == node
-        and one.start_ms <= at_ms
-        and (one.end_ms < 0 or one.end_ms >= at_ms)
-        for one in oracle.history.suspicions
+        suspicion.by == by
+        and suspicion.node == node
+        and suspicion.start_ms <= at_ms
+        and (suspicion.end_ms < 0 or suspicion.end_ms >= at_ms)
+        for suspicion in oracle.history.suspicions
     )
 
 
 def _is_healthy(oracle: Oracle, node: str, start_ms: float, end_ms: float) -> bool:
     """Whether a node was up and free of faults during the whole interval."""
-    runs = [one for one in oracle.history.runs if one.node == node]
+    runs = [run for run in oracle.history.runs if run.node == node]
     covered = not runs or any(
-        one.start_ms <= start_ms and (one.end_ms < 0 or one.end_ms >= end_ms) for one in runs
+        run.start_ms <= start_ms and (run.end_ms < 0 or run.end_ms >= end_ms) for run in runs
     )
     return covered and not _has_fault(oracle, {node}, start_ms, end_ms)
 
@@ -165,38 +175,38 @@ def _is_healthy(oracle: Oracle, node: str, start_ms: float, end_ms: float) -> bo
 def nobody_comes_back_older(oracle: Oracle) -> list[Violation]:
     """M3: a removed node never becomes a member again, and no known incarnation decreases.
 
-    A decrease is excused if the disk of either node was replaced, or the observer's disk lost data. Nodes do
-    not wait for a sync of incarnations, because gossip repeats them.
+    A decrease is allowed if the disk of either node was replaced, or the observer's disk lost data. Nodes do
+    not wait for an fsync of incarnations, because gossip repeats them.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     known: dict[tuple[str, str], tuple[float, int]] = {}
-    replaced = [one for one in oracle.history.faults if one.kind in REPLACED]
-    forgotten = [one for one in oracle.history.faults if one.kind in _STATE_LOSS_FAULTS]
-    for seen in sorted(oracle.history.members, key=lambda one: one.at_ms):
+    replaced = [fault for fault in oracle.history.faults if fault.kind in REPLACED]
+    state_losses = [fault for fault in oracle.history.faults if fault.kind in _STATE_LOSS_FAULTS]
+    for seen in sorted(oracle.history.members, key=lambda record: record.at_ms):
         before = known.get((seen.by, seen.node))
         excused = before is not None and any(
             _hits_between(fault, node, before[0], seen.at_ms)
             for fault, node in [
-                *((one, seen.by) for one in (*replaced, *forgotten)),
-                *((one, seen.node) for one in replaced),
+                *((cause, seen.by) for cause in (*replaced, *state_losses)),
+                *((cause, seen.node) for cause in replaced),
             ]
         )
         if before is not None and seen.incarnation < before[1] and not excused:
             text = f"{seen.by} knew incarnation {before[1]} of {seen.node}, and later {seen.incarnation}"
-            found.append(Violation("M3", text))
+            violations.append(Violation("M3", text))
         known[seen.by, seen.node] = seen.at_ms, seen.incarnation
     for gone in oracle.history.removed:
         late_ms = gone.at_ms + oracle.setup.agree_within_ms
         for seen in oracle.history.members:
             if seen.node == gone.node != seen.by and seen.at_ms > late_ms and seen.state != "left":
                 text = f"{gone.node} has left, and is {seen.state} for {seen.by} at {seen.at_ms:.0f}"
-                found.append(Violation("M3", text))
+                violations.append(Violation("M3", text))
         for node in [] if oracle.history.end is None else oracle.history.end.nodes:
             if node.node != gone.node and gone.node in node.members:
-                found.append(
+                violations.append(
                     Violation("M3", f"{gone.node} left, and is in the layout of {node.node} at the end")
                 )
-    return found
+    return violations
 
 
 def _hits_between(fault: Fault, node: str, start_ms: float, end_ms: float) -> bool:
@@ -204,39 +214,39 @@ def _hits_between(fault: Fault, node: str, start_ms: float, end_ms: float) -> bo
 
 
 def names_are_unique(oracle: Oracle) -> list[Violation]:
-    """M4: no two runs share an actor, and no node has two runs that are members at once."""
-    found: list[Violation] = []
+    """M4: no two runs (process lifetimes) share an actor, and no node is a member twice at once."""
+    violations: list[Violation] = []
     actors: dict[int, Run] = {}
     for run in oracle.history.runs:
         for actor in dict.fromkeys(run.actors):
             other = actors.setdefault(actor, run)
             if other is not run:
-                found.append(
+                violations.append(
                     Violation(
                         "M4", f"actor {actor:#x} is of {_describe_run(other)} and of {_describe_run(run)}"
                     )
                 )
-    for one, other in _overlapping_runs(oracle.history.runs):
-        found.append(
-            Violation("M4", f"{_describe_run(one)} and {_describe_run(other)} are members at one time")
+    for first, other in _overlapping_runs(oracle.history.runs):
+        violations.append(
+            Violation("M4", f"{_describe_run(first)} and {_describe_run(other)} are members at one time")
         )
-    return found
+    return violations
 
 
 def layouts_come_to_rest(oracle: Oracle) -> list[Violation]:
     """M5: at the end each node has one settled layout, at least as new as every acknowledged commit."""
     end = oracle.history.end
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for node in [] if end is None else end.nodes:
         if not node.settled:
             text = f"data still moves to version {node.layout_version} of the layout, for {node.node}"
-            found.append(Violation("M5", text))
+            violations.append(Violation("M5", text))
         for change in oracle.history.layout_changes:
             if change.version > node.layout_version:
                 text = f"{node.node} has version {node.layout_version} of the layout at the end, and"
                 text = f"{text} {change.by} had committed version {change.version}"
-                found.append(Violation("M5", text))
-    return found
+                violations.append(Violation("M5", text))
+    return violations
 
 
 def nodes_hold_their_own(oracle: Oracle) -> list[Violation]:
@@ -251,12 +261,12 @@ def nodes_hold_their_own(oracle: Oracle) -> list[Violation]:
 
 def _overlapping_runs(runs: list[Run]) -> Iterator[tuple[Run, Run]]:
     members = sorted((run for run in runs if run.member), key=lambda run: (run.node, run.start_ms))
-    for place, one in enumerate(members):
-        for other in members[place + 1 :]:
-            if other.node != one.node:
+    for index, run in enumerate(members):
+        for other in members[index + 1 :]:
+            if other.node != run.node:
                 break
-            if one.end_ms < 0 or other.start_ms < one.end_ms:
-                yield one, other
+            if run.end_ms < 0 or other.start_ms < run.end_ms:
+                yield run, other
 
 
 def _describe_run(run: Run) -> str:

@@ -1,4 +1,7 @@
-"""The queries on a history that checkers share: stale reads, overlapping faults, and excused losses."""
+"""The queries on a history that checkers share: stale reads, overlapping faults, and exempt losses.
+
+A write is *excused* if faults may have destroyed all its copies, so that its loss is no violation.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def name(operation: Operation) -> str:
 
 
 def names(operations: Sequence[Operation]) -> str:
-    return ", ".join(name(one) for one in operations)
+    return ", ".join(name(operation) for operation in operations)
 
 
 class Oracle:
@@ -66,14 +69,16 @@ class Oracle:
         self.setup = history.setup
         self.undecided = 0
         operations: dict[bytes, list[Operation]] = {}
-        for one in history.operations:
-            operations.setdefault(one.key, []).append(one)
+        for operation in history.operations:
+            operations.setdefault(operation.key, []).append(operation)
         flushes = [
-            (one.start_ms, self.flush_bounds(one)[1]) for one in history.flushes if one.outcome != "refused"
+            (flush.start_ms, self.flush_bounds(flush)[1])
+            for flush in history.flushes
+            if flush.outcome != "refused"
         ]
         self.stories = {
-            key: KeyHistory(key, some, self.setup.skew_ms, flushes)
-            for key, some in sorted(operations.items())
+            key: KeyHistory(key, key_operations, self.setup.skew_ms, flushes)
+            for key, key_operations in sorted(operations.items())
         }
         self.finals = [phase for phase in history.phases if phase.name == "final"]
 
@@ -81,8 +86,8 @@ class Oracle:
         """Return the two times that bound the effect of a flush.
 
         The flush hides all writes that ended before the first time, and none that began after the second.
-        Clock skew widens the gap if some node did not hear of the flush. If the outcome is unknown, the
-        highest flush stamp of any node gives the second time.
+        Clock skew widens the gap if some node was out of contact during the flush. If the outcome is unknown,
+        the highest flush timestamp of any node gives the second time.
         """
         end_ms, end = until(flush), self.history.end
         stamp_skew_ms = 0 if self.all_connected(flush.start_ms, end_ms) else self.stamp_skew_ms
@@ -91,7 +96,7 @@ class Oracle:
 
     @property
     def stamp_skew_ms(self) -> float:
-        """The largest difference between the simultaneous stamps of two nodes without contact."""
+        """The largest difference between simultaneous timestamps of two disconnected nodes."""
         return TICK_MS + 2 * self.setup.skew_ms
 
     def all_connected(self, start_ms: float, end_ms: float) -> bool:
@@ -100,10 +105,12 @@ class Oracle:
 
     @cached_property
     def _disconnected_periods(self) -> list[tuple[float, float]]:
-        away = [(one.start_ms, one.until_ms) for one in self.history.faults if one.kind != "clock"]
-        for one in self.history.suspicions:
-            away.append((one.start_ms, FOREVER if one.counted_ms < 0 else one.counted_ms))
-        return away
+        periods = [(fault.start_ms, fault.until_ms) for fault in self.history.faults if fault.kind != "clock"]
+        for suspicion in self.history.suspicions:
+            periods.append(
+                (suspicion.start_ms, FOREVER if suspicion.counted_ms < 0 else suspicion.counted_ms)
+            )
+        return periods
 
     def story(self, key: bytes) -> KeyHistory | None:
         return self.stories.get(key)
@@ -136,18 +143,18 @@ class Oracle:
     def _placements(self) -> list[tuple[float, float, dict[bytes, tuple[str, ...]]]]:
         end = self.history.end
         placements = [] if end is None else end.placements
-        return [(one.start_ms, one.end_ms, dict(one.owners)) for one in placements]
+        return [(placement.start_ms, placement.end_ms, dict(placement.owners)) for placement in placements]
 
     @property
     def moves(self) -> bool:
-        """Whether data may have moved between nodes."""
+        """Whether rebalancing may have happened: the run had more than one layout."""
         return len(self._placements) > 1
 
     @cached_property
     def held(self) -> dict[str, dict[bytes, StoredSet]]:
         """The version sets of the live nodes at the end, by node and key."""
         nodes = [] if self.history.end is None else self.history.end.nodes
-        return {one.node: {stored.key: stored for stored in one.sets} for one in nodes}
+        return {node.node: {stored.key: stored for stored in node.sets} for node in nodes}
 
     def replicas(self, key: bytes) -> dict[str, StoredSet]:
         """The version set of a key at each of its live primaries, at the end."""
@@ -160,7 +167,9 @@ class Oracle:
     @cached_property
     def end_ms(self) -> float:
         """The latest time at which the final state may have been recorded."""
-        ends = [one.end_ms for one in self.history.operations] + [one.end_ms for one in self.finals]
+        ends = [operation.end_ms for operation in self.history.operations] + [
+            phase.end_ms for phase in self.finals
+        ]
         end = self.history.end
         return max([*ends, 0 if end is None else max(end.healed_ms, end.equal_ms)])
 
@@ -172,31 +181,33 @@ class Oracle:
     @cached_property
     def sets(self) -> list[tuple[str, StoredSet, float]]:
         """All recorded version sets, as (description of the holder, set, time)."""
-        found = [
-            (f"{node} at the end", one, self.end_ms) for node in self.held for one in self.held[node].values()
+        sets = [
+            (f"{node} at the end", stored, self.end_ms)
+            for node in self.held
+            for stored in self.held[node].values()
         ]
         for recovery in self.history.recoveries:
-            found += [(describe_recovery(recovery), one, recovery.at_ms) for one in recovery.sets]
-        return found
+            sets += [(describe_recovery(recovery), stored, recovery.at_ms) for stored in recovery.sets]
+        return sets
 
     @cached_property
     def stale(self) -> list[StaleRead]:
         """Reads that did not show a write acknowledged before they were sent."""
-        found: list[StaleRead] = []
-        for story in self.stories.values():
+        stale: list[StaleRead] = []
+        for key_history in self.stories.values():
             acked = sorted(
-                (one.end_ms, 1 << place)
-                for place, one in enumerate(story.writes)
-                if one.outcome == "done" and one.kind != "expire" and not one.deletes
+                (write.end_ms, 1 << index)
+                for index, write in enumerate(key_history.writes)
+                if write.outcome == "done" and write.kind != "expire" and not write.deletes
             )
             before, upto = 0, 0
-            for read in sorted([*story.reads, *story.looks], key=start_order):
+            for read in sorted([*key_history.reads, *key_history.looks], key=start_order):
                 while upto < len(acked) and acked[upto][0] < read.start_ms:
                     before |= acked[upto][1]
                     upto += 1
-                missing = missed(story, read, before)
-                found += [StaleRead(story, read, one) for one in story.writes_in(missing)]
-        return found
+                missing = missed(key_history, read, before)
+                stale += [StaleRead(key_history, read, write) for write in key_history.writes_in(missing)]
+        return stale
 
     def overlapping(
         self, start_ms: float, end_ms: float, kinds: Sequence[FaultKind] | None = None
@@ -213,15 +224,15 @@ class Oracle:
     def nodes_that_may_lose(self, write: Operation | TypedRequest | Flush | QueueRequest) -> dict[str, Fault]:
         """The nodes that may have lost an acknowledged write, each with the fault that explains it.
 
-        A node loses a write if it was not synced, if the disk is replaced or rots, or if the node never
-        returns.
+        A node may lose a write if it was not fsynced, if the disk is replaced or corrupted, or if the node
+        never returns.
         """
-        found: dict[str, Fault] = {}
+        faults: dict[str, Fault] = {}
         for fault in self.history.faults:
             if self._may_lose(fault, write):
                 for node in fault.nodes:
-                    found.setdefault(node, fault)
-        return found
+                    faults.setdefault(node, fault)
+        return faults
 
     def _may_lose(self, fault: Fault, write: Operation | TypedRequest | Flush | QueueRequest) -> bool:
         mode = self.setup.durability
@@ -255,9 +266,9 @@ class Oracle:
         nodes_that_may_lose = self.nodes_that_may_lose(write)
         if not nodes_that_may_lose:
             return False
-        told = write.primaries + write.fallbacks
-        if told:
-            return all(node in nodes_that_may_lose for node in told)
+        holders = write.primaries + write.fallbacks
+        if holders:
+            return all(node in nodes_that_may_lose for node in holders)
         return len(nodes_that_may_lose) >= (max(write.w, write.pw) or self.setup.w)
 
 
@@ -265,32 +276,36 @@ def describe_recovery(recovery: Recovery) -> str:
     return f"{recovery.node} after {recovery.cause}"
 
 
-def missed(story: KeyHistory, read: Operation, wanted: int) -> int:
+def missed(key_history: KeyHistory, read: Operation, wanted: int) -> int:
     """The mask of the ``wanted`` writes that a read should have shown, and did not.
 
     GET shows only the newest value. It can miss a write only by showing nothing, or a value that the write
     replaced.
     """
-    shown = story.shown[read.number]
+    shown = key_history.shown[read.number]
     if read.newest_only and shown:
         return sum(
-            1 << place
-            for place in bits(wanted & ~shown)
-            if story.below[place] & shown and not story.rewritten
+            1 << index
+            for index in bits(wanted & ~shown)
+            if key_history.below[index] & shown and not key_history.rewritten
         )
     if read.newest_only:
         # For GET, a newer delete hides all older values, even concurrent ones. So does a newer expired value.
-        hiding = story.gone(read.end_ms)
-        hiding |= sum(1 << one for one in bits(story.deletes) if story.writes[one].start_ms <= read.end_ms)
-        wanted = sum(1 << one for one in bits(wanted) if not hiding & ~story.below[one])
-    return wanted & ~story.explained(shown, read.end_ms)
+        hiding = key_history.gone(read.end_ms)
+        hiding |= sum(
+            1 << index
+            for index in bits(key_history.deletes)
+            if key_history.writes[index].start_ms <= read.end_ms
+        )
+        wanted = sum(1 << index for index in bits(wanted) if not hiding & ~key_history.below[index])
+    return wanted & ~key_history.explained(shown, read.end_ms)
 
 
-def why_not_written(story: KeyHistory | None, key: bytes, value: bytes, at_ms: float) -> str | None:
+def why_not_written(key_history: KeyHistory | None, key: bytes, value: bytes, at_ms: float) -> str | None:
     """Explain why no client can have written this value to the key by ``at_ms``; None if one has."""
-    place = None if story is None else story.writer(value)
-    if story is not None and place is not None:
-        write = story.writes[place]
+    index = None if key_history is None else key_history.writer(value)
+    if key_history is not None and index is not None:
+        write = key_history.writes[index]
         return f"is of {name(write)}, sent later" if write.start_ms > at_ms else None
     writer = decode_value(value)
     if writer is None:

@@ -23,33 +23,39 @@ class StaleReadCounts(NamedTuple):
 def strict_quorums_show_the_last_write(oracle: Oracle) -> list[Violation]:
     """Q1: with strict quorums, a read shows each earlier acknowledged write, or one that replaced it.
 
-    Quorums are strict if R + W > N, no disk loses data, and only primaries answer. Changes of the layout are
-    no excuse. Only primaries answer if PR and PW demand it, if there is no other node, or if there was no
-    fault and no suspicion between the write and the read.
+    Quorums are strict if R + W > N, no disk loses data, and only primaries answer. The guarantee also holds
+    across layout changes. Only primaries answer if PR and PW demand it, if there is no other node, or if
+    there was no fault and no suspicion between the write and the read.
     """
-    found = [
+    violations = [
         Violation(
             "Q1",
-            f"{name(one.read)} does not show {name(one.write)}, acknowledged before, by strict quorums",
-            (one.read.number, one.write.number),
-            one.story.key,
+            f"{name(stale.read)} does not show {name(stale.write)}, acknowledged before, by strict quorums",
+            (stale.read.number, stale.write.number),
+            stale.story.key,
         )
-        for one in oracle.stale
-        if is_strict(oracle, one.write, one.read)
+        for stale in oracle.stale
+        if is_strict(oracle, stale.write, stale.read)
     ]
-    return [*found, *_reads_of_deleted_values(oracle)]
+    return [*violations, *_reads_of_deleted_values(oracle)]
 
 
 def _reads_of_deleted_values(oracle: Oracle) -> Iterator[Violation]:
     """Find strict reads that show a value which an earlier delete covered."""
-    for story in oracle.stories.values():
-        for delete in [] if story.rewritten else story.writes_in(story.deletes & story.done):
-            covered = story.below[story.bit[delete.number]] & ~(1 << story.bit[delete.number])
-            for read in story.reads:
-                shown = story.writes_in(covered & story.shown[read.number])
+    for key_history in oracle.stories.values():
+        for delete in (
+            [] if key_history.rewritten else key_history.writes_in(key_history.deletes & key_history.done)
+        ):
+            covered = key_history.below[key_history.bit[delete.number]] & ~(
+                1 << key_history.bit[delete.number]
+            )
+            for read in key_history.reads:
+                shown = key_history.writes_in(covered & key_history.shown[read.number])
                 if shown and read.start_ms > delete.end_ms and is_strict(oracle, delete, read):
                     text = f"{name(read)} shows {name(shown[0])}, which strict quorums had deleted"
-                    yield Violation("Q1", text, (read.number, delete.number, shown[0].number), story.key)
+                    yield Violation(
+                        "Q1", text, (read.number, delete.number, shown[0].number), key_history.key
+                    )
 
 
 def is_strict(
@@ -82,24 +88,26 @@ def _is_quiet(oracle: Oracle, start_ms: float, end_ms: float) -> bool:
     if any(True for _ in oracle.overlapping(start_ms - oracle.setup.answer_within_ms, end_ms)):
         return False
     return not any(
-        one.start_ms <= end_ms and (one.counted_ms < 0 or one.counted_ms >= start_ms)
-        for one in oracle.history.suspicions
+        suspicion.start_ms <= end_ms and (suspicion.counted_ms < 0 or suspicion.counted_ms >= start_ms)
+        for suspicion in oracle.history.suspicions
     )
 
 
 def staleness(oracle: Oracle) -> StaleReadCounts:
     """Q2: count the stale reads that sloppy quorums allow.
 
-    A campaign without any has not tested sloppy quorums (``sometimes.py``). D2 checks that no write is lost.
+    A set of runs without any stale read has not tested sloppy quorums (``sometimes.py``). D2 checks that no
+    write is lost.
     """
-    stale = {one.read.number for one in oracle.stale if not is_strict(oracle, one.write, one.read)}
+    stale = {entry.read.number for entry in oracle.stale if not is_strict(oracle, entry.write, entry.read)}
     reads = 0
-    for story in oracle.stories.values():
-        acked = [one for one in story.writes if one.outcome == "done" and one.value is not None]
-        first = min(acked, key=lambda one: one.end_ms, default=None)
+    for key_history in oracle.stories.values():
+        acked = [write for write in key_history.writes if write.outcome == "done" and write.value is not None]
+        first = min(acked, key=lambda write: write.end_ms, default=None)
         if first is not None:
             reads += sum(
-                read.start_ms > first.end_ms and not is_strict(oracle, first, read) for read in story.reads
+                read.start_ms > first.end_ms and not is_strict(oracle, first, read)
+                for read in key_history.reads
             )
     return StaleReadCounts(reads, len(stale))
 
@@ -107,9 +115,9 @@ def staleness(oracle: Oracle) -> StaleReadCounts:
 def fallbacks_do_not_count_as_primaries(oracle: Oracle) -> list[Violation]:
     """Q3: a request with PR or PW succeeds only if that many primaries answer.
 
-    The check uses the nodes that had the write, and the number of primaries in reach.
+    The check uses the nodes that stored the write, and the number of reachable primaries.
     """
-    found: list[Violation] = []
+    violations: list[Violation] = []
     for one in oracle.history.operations:
         need = one.pw if one.writes else one.pr
         if not need or one.outcome != "done":
@@ -118,19 +126,19 @@ def fallbacks_do_not_count_as_primaries(oracle: Oracle) -> list[Violation]:
             text = (
                 f"{name(one)} asked for {need} primaries, and {', '.join(one.primaries) or 'none'} answered"
             )
-            found.append(Violation("Q3", text, (one.number,), one.key))
+            violations.append(Violation("Q3", text, (one.number,), one.key))
             continue
-        owners = set().union(*oracle.owners_between(one.key, one.start_ms, one.end_ms))
-        non_primaries = [node for node in one.primaries if owners and node not in owners]
+        primaries = set().union(*oracle.owners_between(one.key, one.start_ms, one.end_ms))
+        non_primaries = [node for node in one.primaries if primaries and node not in primaries]
         if non_primaries:
             text = f"{name(one)} counts {', '.join(non_primaries)} as primaries, which they are not"
-            found.append(Violation("Q3", text, (one.number,), one.key))
+            violations.append(Violation("Q3", text, (one.number,), one.key))
             continue
         reached = _primaries_in_reach(oracle, one)
         if reached is not None and reached < need:
             text = f"{name(one)} succeeded with {need} primaries, of which {reached} were in reach"
-            found.append(Violation("Q3", text, (one.number,), one.key))
-    return found
+            violations.append(Violation("Q3", text, (one.number,), one.key))
+    return violations
 
 
 def acknowledgements_are_of_different_nodes(oracle: Oracle) -> list[Violation]:
@@ -139,23 +147,25 @@ def acknowledgements_are_of_different_nodes(oracle: Oracle) -> list[Violation]:
     They have it in their data or as a hint, as durably as the sync mode promises. The check uses the stored
     sets, not the coordinator's count. A write that a flush may have hidden is skipped.
     """
-    found: list[Violation] = []
-    for one in oracle.history.operations:
-        if not one.writes or one.outcome != "done" or one.told_ms < 0 or not one.dots:
+    violations: list[Violation] = []
+    for write in oracle.history.operations:
+        if not write.writes or write.outcome != "done" or write.told_ms < 0 or not write.dots:
             continue
-        need = max(one.w, one.pw) or min(oracle.setup.w, oracle.n)
-        there = (*one.primaries, *one.fallbacks)
-        if len(there) >= need or oracle.stories[one.key].is_flushed(one):
+        need = max(write.w, write.pw) or min(oracle.setup.w, oracle.n)
+        holders = (*write.primaries, *write.fallbacks)
+        if len(holders) >= need or oracle.stories[write.key].is_flushed(write):
             continue
-        text = f"{name(one)} was acknowledged, and {', '.join(there) or 'nobody'} had it, of {need} nodes"
-        found.append(Violation("Q4", text, (one.number,), one.key))
-    return found
+        text = f"{name(write)} was acknowledged, and {', '.join(holders) or 'nobody'} had it, of {need} nodes"
+        violations.append(Violation("Q4", text, (write.number,), write.key))
+    return violations
 
 
-def _primaries_in_reach(oracle: Oracle, one: Operation) -> int | None:
+def _primaries_in_reach(oracle: Oracle, operation: Operation) -> int | None:
     """The most primaries that could answer an operation; None if the primaries are unknown."""
-    owners = set().union(*oracle.owners_between(one.key, one.start_ms, one.end_ms))
-    return ReachableNodes(oracle, one).most(sorted(owners), oracle.setup.nodes) if owners else None
+    primaries = set().union(*oracle.owners_between(operation.key, operation.start_ms, operation.end_ms))
+    return (
+        ReachableNodes(oracle, operation).most(sorted(primaries), oracle.setup.nodes) if primaries else None
+    )
 
 
 def writes_without_quorum(
@@ -169,17 +179,17 @@ def writes_without_quorum(
     """
     if not any(fault.kind == kind for fault in oracle.history.faults):
         return
-    for one in oracle.history.operations:
-        if not one.writes or one.outcome != "done":
+    for write in oracle.history.operations:
+        if not write.writes or write.outcome != "done":
             continue
-        reach = ReachableNodes(oracle, one)
+        reach = ReachableNodes(oracle, write)
         failing = reach.failing(kind, whole)
-        if placed := oracle.owners_between(one.key, one.start_ms, one.end_ms):
+        if primary_lists := oracle.owners_between(write.key, write.start_ms, write.end_ms):
             # A node that is a primary in only one of the layouts may use either engine.
-            failing |= reach.failing(kind, parts[0]).intersection(*placed)
-            failing |= reach.failing(kind, parts[1]).difference(*placed)
+            failing |= reach.failing(kind, parts[0]).intersection(*primary_lists)
+            failing |= reach.failing(kind, parts[1]).difference(*primary_lists)
         if failing:
             sound = [node for node in oracle.setup.nodes if node not in failing]
-            could = reach.most(sound, oracle.setup.nodes)
-            if could < (max(one.w, one.pw) or min(oracle.setup.w, oracle.n)):
-                yield one, could
+            able = reach.most(sound, oracle.setup.nodes)
+            if able < (max(write.w, write.pw) or min(oracle.setup.w, oracle.n)):
+                yield write, able

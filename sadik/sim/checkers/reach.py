@@ -3,8 +3,8 @@
 A node is excluded if it was down or cut off during the whole operation. A request makes one hop to a
 coordinator, and one more to each replica.
 
-The recorded runs of a node override the times of its faults. A crash may strike late, and the end of another
-fault may restart the node early.
+The recorded runs (process lifetimes) of a node override the times of its faults. A crash may take effect
+late, and the end of another fault may restart the node early.
 """
 
 from __future__ import annotations
@@ -35,24 +35,27 @@ class ReachableNodes:
             if self._is_affected(fault, node)
         }
         self._cut_paths = {
-            (one, other)
+            (sender, receiver)
             for fault in covering
             if fault.kind == "split"
-            for one in fault.nodes
-            for other in fault.others
+            for sender in fault.nodes
+            for receiver in fault.others
         }
         self._asked_node = operation.node
 
-    def linked(self, one: str, other: str) -> bool:
+    def linked(self, node: str, other: str) -> bool:
         """Whether messages could pass both ways between two nodes."""
-        return one == other or not ((one, other) in self._cut_paths or (other, one) in self._cut_paths)
+        return node == other or not ((node, other) in self._cut_paths or (other, node) in self._cut_paths)
 
     def most(self, nodes: Sequence[str], all_nodes: Sequence[str]) -> int:
-        """How many of ``nodes`` any one coordinator could hear from."""
+        """Return the largest number of ``nodes`` that a single coordinator could reach."""
         live = [node for node in all_nodes if node not in self.down]
         coordinators = [node for node in live if self.linked(self._asked_node, node)]
         return max(
-            (sum(node not in self.down and self.linked(one, node) for node in nodes) for one in coordinators),
+            (
+                sum(node not in self.down and self.linked(coordinator, node) for node in nodes)
+                for coordinator in coordinators
+            ),
             default=0,
         )
 

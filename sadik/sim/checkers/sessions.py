@@ -37,54 +37,56 @@ class _SessionState:
 
 def sessions_keep_their_promises(oracle: Oracle) -> list[Violation]:
     """G1 read your writes, G2 monotonic reads, G3 monotonic writes, G4 writes follow reads."""
-    sessions = {one.session for one in oracle.history.sessions}
+    sessions = {session.session for session in oracle.history.sessions}
     if not sessions:
         return []
-    alone = len(oracle.setup.nodes) < 2
+    single_node = len(oracle.setup.nodes) < 2
     states: dict[tuple[int, bytes], _SessionState] = {}
-    found: list[Violation] = []
-    for one in sorted(oracle.history.operations, key=lambda one: (one.start_ms, one.number)):
-        if one.session not in sessions:
+    violations: list[Violation] = []
+    for request in sorted(
+        oracle.history.operations, key=lambda operation: (operation.start_ms, operation.number)
+    ):
+        if request.session not in sessions:
             continue
-        story = oracle.stories[one.key]
-        state = states.setdefault((one.session, one.key), _SessionState())
-        if state.after_ms <= one.start_ms:
-            judge = _judge_write if one.writes else _judge_read
-            found += [
-                Violation(invariant, text, tuple(numbers), one.key)
-                for invariant, text, *numbers in judge(story, state, one, alone)
+        key_history = oracle.stories[request.key]
+        state = states.setdefault((request.session, request.key), _SessionState())
+        if state.after_ms <= request.start_ms:
+            judge = _judge_write if request.writes else _judge_read
+            violations += [
+                Violation(invariant, text, tuple(numbers), request.key)
+                for invariant, text, *numbers in judge(key_history, state, request, single_node)
             ]
-        _advance(story, state, one)
-    return found
+        _advance(key_history, state, request)
+    return violations
 
 
-def _advance(story: KeyHistory, state: _SessionState, one: Operation) -> None:
-    state.after_ms = max(state.after_ms, one.end_ms)
-    if one.outcome != "done" or one.newest_only:
+def _advance(key_history: KeyHistory, state: _SessionState, operation: Operation) -> None:
+    state.after_ms = max(state.after_ms, operation.end_ms)
+    if operation.outcome != "done" or operation.newest_only:
         return
-    if not one.writes:
-        state.seen |= story.shown[one.number]
-        state.read, state.excused = one, 0
-    elif one.context:
-        if one.context_of >= 0:
+    if not operation.writes:
+        state.seen |= key_history.shown[operation.number]
+        state.read, state.excused = operation, 0
+    elif operation.context:
+        if operation.context_of >= 0:
             state.excused, state.excused_read = state.written | state.seen, state.read
-        if one.value is not None:
-            state.written |= 1 << story.bit[one.number]
-        state.write = one
+        if operation.value is not None:
+            state.written |= 1 << key_history.bit[operation.number]
+        state.write = operation
 
 
 def _judge_read(
-    story: KeyHistory, state: _SessionState, read: Operation, alone: bool
+    key_history: KeyHistory, state: _SessionState, read: Operation, single_node: bool
 ) -> Iterator[tuple[str, str, int, int]]:
     if read.outcome != "done" or read.newest_only:
         return
-    missing = ~story.explained(story.shown[read.number], read.end_ms)
-    for write in story.writes_in(state.written & missing):
+    missing = ~key_history.explained(key_history.shown[read.number], read.end_ms)
+    for write in key_history.writes_in(state.written & missing):
         yield "G1", f"{name(read)} does not show {name(write)} of its session", read.number, write.number
-    for write in story.writes_in(state.seen & missing & ~state.written):
+    for write in key_history.writes_in(state.seen & missing & ~state.written):
         text = f"{name(read)} does not show {name(write)}, which its session has read before"
         yield "G2", text, read.number, write.number
-    if alone:
+    if single_node:
         return
     for invariant, before in (("G1", state.write), ("G2", state.read)):
         if before is not None and not covers(read.context, seen_by(before.context)):
@@ -92,40 +94,40 @@ def _judge_read(
             yield invariant, text, read.number, before.number
 
 
-def _covered_by_context(story: KeyHistory, some: int, write: Operation) -> int:
-    """The mask of the writes in ``some`` whose dots the context of ``write`` covers.
+def _covered_by_context(key_history: KeyHistory, mask: int, write: Operation) -> int:
+    """The mask of the writes in ``mask`` whose dots the context of ``write`` covers.
 
     The reply with that context may not have shown them, for example after a delete.
     """
     held = seen_by(write.context_given).entries
-    found = 0
-    for place in bits(some):
-        dots = story.dots[place]
-        if story.writes[place].attempts == 1:
+    covered = 0
+    for index in bits(mask):
+        dots = key_history.dots[index]
+        if key_history.writes[index].attempts == 1:
             # A write that was sent once has one dot. Further dots come from EXPIRE.
             dots = dots[:1]
         if dots and all(held.get(actor, 0) >= stamp for actor, stamp in dots):
-            found |= 1 << place
-    return found
+            covered |= 1 << index
+    return covered
 
 
 def _judge_write(
-    story: KeyHistory, state: _SessionState, write: Operation, alone: bool
+    key_history: KeyHistory, state: _SessionState, write: Operation, single_node: bool
 ) -> Iterator[tuple[str, str, int, int]]:
     # The session guarantees nothing for a context that the caller chose.
     if write.context_of >= 0 or write.blind or write.outcome == "refused":
         return
-    below = story.maybe_below[story.bit[write.number]] | _covered_by_context(
-        story, state.written | state.seen, write
+    below = key_history.maybe_below[key_history.bit[write.number]] | _covered_by_context(
+        key_history, state.written | state.seen, write
     )
-    below |= story.flushed(write.start_ms) | state.excused
-    for other in story.writes_in(state.written & ~below):
+    below |= key_history.flushed(write.start_ms) | state.excused
+    for other in key_history.writes_in(state.written & ~below):
         text = f"{name(write)} does not replace {name(other)}, which its session wrote before"
         yield "G3", text, write.number, other.number
-    for other in story.writes_in(state.seen & ~below & ~state.written):
+    for other in key_history.writes_in(state.seen & ~below & ~state.written):
         text = f"{name(write)} does not replace {name(other)}, which its session had read"
         yield "G4", text, write.number, other.number
-    if alone:
+    if single_node:
         return
     read = None if state.read is state.excused_read else state.read
     for invariant, before in (("G3", state.write), ("G4", read)):

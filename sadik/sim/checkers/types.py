@@ -1,10 +1,11 @@
-"""E1 to E5: invariants of counters, sets, hashes and sorted sets.
+"""E1 to E5: invariants of the CRDTs: counters, sets, hashes and sorted sets.
 
-A *reset* is a DEL, a SET of a counter, or an HDEL of a number. It removes all adds with older stamps. So it
-surely removes an add that was answered before the reset was sent, within the clock skew. An add that was sent
-after the reset's reply surely counts, if all nodes were in contact. Other adds may count or not.
+A *reset* is a DEL, a SET of a counter, or an HDEL of a numeric field. It removes all adds with older
+timestamps. So it certainly removes an add that was answered before the reset was sent, allowing for clock
+skew. An add that was sent after the reset's reply certainly counts, if all nodes were in contact. Other adds
+may count or not.
 
-Any other remove takes away only the adds that it has seen.
+Any other remove cancels only the adds that it has observed, as in an observed-remove set.
 """
 
 from __future__ import annotations
@@ -23,27 +24,33 @@ class _ElementHistory:
     Attributes:
         adds: The adds that were not refused.
         adds_up: Whether the adds are increments.
-        resets: The requests that remove all adds with older stamps.
+        resets: The requests that remove all adds with older timestamps.
         removes: The requests that remove the adds that they have seen.
     """
 
     def __init__(self, oracle: Oracle, changes: Sequence[TypedRequest]) -> None:
         self._oracle = oracle
-        some = [one for one in changes if one.outcome != "refused"]
-        self.adds = [one for one in some if one.verb == "add"]
-        self.adds_up = any(one.adds_up for one in changes if one.verb == "add")
-        removes = [one for one in some if one.verb == "remove"]
-        self.resets = [one for one in some if one.verb == "reset"] + (removes if self.adds_up else [])
-        self.removes = [] if self.adds_up else [one for one in removes if one.found]
+        accepted = [change for change in changes if change.outcome != "refused"]
+        self.adds = [change for change in accepted if change.verb == "add"]
+        self.adds_up = any(change.adds_up for change in changes if change.verb == "add")
+        removes = [change for change in accepted if change.verb == "remove"]
+        self.resets = [change for change in accepted if change.verb == "reset"] + (
+            removes if self.adds_up else []
+        )
+        self.removes = [] if self.adds_up else [remove for remove in removes if remove.found]
 
     def is_gone(self, add: TypedRequest) -> bool:
         """Whether a reset or a remove has surely taken away an add."""
         oracle = self._oracle
-        later = [one for one in self.resets if until(add) + oracle.stamp_skew_ms < one.start_ms and one.found]
-        for one in self.removes:
-            if until(add) < one.start_ms and oracle.all_connected(add.start_ms, one.end_ms):
-                later.append(one)
-        return any(map(oracle.must_survive, later))
+        cancelling = [
+            reset
+            for reset in self.resets
+            if until(add) + oracle.stamp_skew_ms < reset.start_ms and reset.found
+        ]
+        for remove in self.removes:
+            if until(add) < remove.start_ms and oracle.all_connected(add.start_ms, remove.end_ms):
+                cancelling.append(remove)
+        return any(map(oracle.must_survive, cancelling))
 
     def is_there(self, add: TypedRequest) -> bool:
         """Whether an add surely counts."""
@@ -51,10 +58,10 @@ class _ElementHistory:
         return (
             oracle.must_survive(add)
             and all(
-                until(one) < add.start_ms and oracle.all_connected(one.start_ms, add.end_ms)
-                for one in self.resets
+                until(reset) < add.start_ms and oracle.all_connected(reset.start_ms, add.end_ms)
+                for reset in self.resets
             )
-            and all(until(one) < add.start_ms for one in self.removes)
+            and all(until(remove) < add.start_ms for remove in self.removes)
         )
 
 
@@ -63,26 +70,26 @@ def counters_add_up(oracle: Oracle) -> list[Violation]:
 
     At the end the sum includes all increments that surely count.
     """
-    found: list[Violation] = []
-    for look, name, element in _reads_by_element(oracle):
+    violations: list[Violation] = []
+    for read, name, element in _reads_by_element(oracle):
         if not element.adds_up:
             continue
-        shown = int(dict(look.shown).get(name, 0))
-        adds = [one for one in element.adds if one.start_ms < look.end_ms]
+        shown = int(dict(read.shown).get(name, 0))
+        adds = [add for add in element.adds if add.start_ms < read.end_ms]
         sure: list[TypedRequest] = []
-        if oracle.is_final(look):
-            adds = [one for one in adds if not element.is_gone(one)]
-            sure = [one for one in adds if element.is_there(one)]
-        least = sum(int(one.value) for one in sure)
+        if oracle.is_final(read):
+            adds = [add for add in adds if not element.is_gone(add)]
+            sure = [add for add in adds if element.is_there(add)]
+        least = sum(int(add.value) for add in sure)
         sums = {0}
-        for one in adds:
-            if one not in sure:
-                sums |= {int(one.value) + part for part in sums}
+        for add in adds:
+            if add not in sure:
+                sums |= {int(add.value) + part for part in sums}
         if shown - least not in sums:
-            text = f"{_describe(look)} shows {name.decode()} {shown}: "
+            text = f"{_describe(read)} shows {name.decode()} {shown}: "
             text += f"{least} surely count, and {len(adds) - len(sure)} more may"
-            found.append(Violation("E1", text, (), look.key))
-    return found
+            violations.append(Violation("E1", text, (), read.key))
+    return violations
 
 
 def removes_end_what_they_saw(oracle: Oracle) -> list[Violation]:
@@ -90,58 +97,58 @@ def removes_end_what_they_saw(oracle: Oracle) -> list[Violation]:
 
     At the end an element exists, with its newest value, if no remove saw one of its acknowledged adds.
     """
-    found: list[Violation] = []
-    for look, name, element in _reads_by_element(oracle):
-        if element.adds_up or not oracle.is_final(look):
+    violations: list[Violation] = []
+    for read, name, element in _reads_by_element(oracle):
+        if element.adds_up or not oracle.is_final(read):
             continue
-        shown = dict(look.shown).get(name)
-        there = [one for one in element.adds if element.is_there(one)]
+        shown = dict(read.shown).get(name)
+        visible = [add for add in element.adds if element.is_there(add)]
         wrong = ""
         if shown is None:
-            if there:
-                wrong = f"does not show {name.decode()}, which was added: {_describe(there[-1])}"
-        elif all(element.is_gone(one) for one in element.adds):
+            if visible:
+                wrong = f"does not show {name.decode()}, which was added: {_describe(visible[-1])}"
+        elif all(element.is_gone(add) for add in element.adds):
             wrong = f"shows {name.decode()}, which is gone"
         else:
-            writers = [one for one in element.adds if one.value == shown]
-            last_ms = max((until(one) for one in writers), default=-1) + oracle.stamp_skew_ms
-            newer = [one for one in there if last_ms < one.start_ms]
+            writers = [add for add in element.adds if add.value == shown]
+            last_ms = max((until(writer) for writer in writers), default=-1) + oracle.stamp_skew_ms
+            newer = [add for add in visible if last_ms < add.start_ms]
             if newer:
                 wrong = f"shows {name.decode()} with {shown.decode()}, older than {_describe(newer[-1])}"
         if wrong:
-            found.append(Violation("E2", f"{_describe(look)} {wrong}", (), look.key))
-    return found
+            violations.append(Violation("E2", f"{_describe(read)} {wrong}", (), read.key))
+    return violations
 
 
 def scores_are_in_order(oracle: Oracle) -> list[Violation]:
     """E3: a sorted set shows each element once, ordered by score and then by name."""
-    found: list[Violation] = []
-    for look in oracle.history.changes:
-        if look.verb == "look" and look.is_sorted:
-            order = [(int(score), member) for member, score in look.shown]
-            if order != sorted(order) or len(dict(look.shown)) < len(order):
-                found.append(Violation("E3", f"{_describe(look)} shows {order}", (), look.key))
-    return found
+    violations: list[Violation] = []
+    for read in oracle.history.changes:
+        if read.verb == "look" and read.is_sorted:
+            order = [(int(score), member) for member, score in read.shown]
+            if order != sorted(order) or len(dict(read.shown)) < len(order):
+                violations.append(Violation("E3", f"{_describe(read)} shows {order}", (), read.key))
+    return violations
 
 
 def refused_adds_are_not_shown(oracle: Oracle) -> list[Violation]:
     """E4: no read of a collection shows an element, value or score that only refused commands wrote."""
     named: dict[tuple[bytes, bytes], list[TypedRequest]] = {}
-    for one in oracle.history.changes:
-        if one.verb == "add" and one.outcome != "refused":
-            named.setdefault((one.key, one.element), []).append(one)
-    found: list[Violation] = []
-    for look in oracle.history.changes:
-        for element, value in look.shown if look.verb == "look" and look.outcome == "done" else ():
-            adds = [one for one in named.get((look.key, element), ()) if one.start_ms < look.end_ms]
+    for change in oracle.history.changes:
+        if change.verb == "add" and change.outcome != "refused":
+            named.setdefault((change.key, change.element), []).append(change)
+    violations: list[Violation] = []
+    for read in oracle.history.changes:
+        for element, value in read.shown if read.verb == "look" and read.outcome == "done" else ():
+            adds = [one for one in named.get((read.key, element), ()) if one.start_ms < read.end_ms]
             # E1 checks counters and numeric fields.
-            if not element or any(one.adds_up or one.value == value for one in adds):
+            if not element or any(add.adds_up or add.value == value for add in adds):
                 continue
             text = (
-                f"{_describe(look)} shows {element.decode()} with {value.decode()!r}, which nobody has added"
+                f"{_describe(read)} shows {element.decode()} with {value.decode()!r}, which nobody has added"
             )
-            found.append(Violation("E4", text, (), look.key))
-    return found
+            violations.append(Violation("E4", text, (), read.key))
+    return violations
 
 
 def answers_tell_adds_apart(oracle: Oracle) -> list[Violation]:
@@ -150,52 +157,64 @@ def answers_tell_adds_apart(oracle: Oracle) -> list[Violation]:
     Each sum is the previous sum plus one amount, and only one client is told that an element is new.
     """
     elements: dict[tuple[bytes, bytes], list[TypedRequest]] = {}
-    for one in oracle.history.changes:
-        if one.verb != "look" and one.outcome != "refused":
-            elements.setdefault((one.key, one.element), []).append(one)
+    for change in oracle.history.changes:
+        if change.verb != "look" and change.outcome != "refused":
+            elements.setdefault((change.key, change.element), []).append(change)
     whole = {key for key, element in elements if not element}
-    found: list[Violation] = []
-    for (key, element), some in elements.items():
+    violations: list[Violation] = []
+    for (key, element), requests in elements.items():
         # Skip elements with a reset or a remove, which start the count again.
-        is_known = all(one.verb == "add" and one.told is not None for one in some)
-        if not is_known or (element and key in whole) or not oracle.all_connected(0, max(map(until, some))):
+        is_known = all(request.verb == "add" and request.told is not None for request in requests)
+        if (
+            not is_known
+            or (element and key in whole)
+            or not oracle.all_connected(0, max(map(until, requests)))
+        ):
             continue
-        if some[0].adds_up:
+        if requests[0].adds_up:
             # In a serial order each sum is the result of one add and the base of the next, except at both
             # ends.
-            steps = Counter(one.told for one in some)
-            steps.subtract(Counter((one.told or 0) - int(one.value) for one in some))
+            steps = Counter(request.told for request in requests)
+            steps.subtract(Counter((request.told or 0) - int(request.value) for request in requests))
             is_right = sorted(filter(None, steps.values())) in ([], [-1, 1])
-        elif some[0].has_members:
-            is_right = sorted(one.told or 0 for one in some) == [0] * (len(some) - 1) + [1]
+        elif requests[0].has_members:
+            is_right = sorted(request.told or 0 for request in requests) == [0] * (len(requests) - 1) + [1]
         else:
             continue
         if not is_right:
-            told = ", ".join(f"{one.told} at {one.node} for {one.value.decode() or 'it'}" for one in some)
+            replies = ", ".join(
+                f"{request.told} at {request.node} for {request.value.decode() or 'it'}"
+                for request in requests
+            )
             name = f"{key.decode()} {element.decode()}".strip()
-            found.append(Violation("E5", f"clients that added to {name} were told {told}", (), key))
-    return found
+            violations.append(Violation("E5", f"clients that added to {name} were told {replies}", (), key))
+    return violations
 
 
 def _reads_by_element(oracle: Oracle) -> Iterator[tuple[TypedRequest, bytes, _ElementHistory]]:
     """Yield (read, element, the element's history) for each read of a whole key and each element."""
     changes: dict[bytes, list[TypedRequest]] = {}
-    for one in oracle.history.changes:
-        changes.setdefault(one.key, []).append(one)
-    for some in changes.values():
-        names = sorted({one.element for one in some if one.verb == "add"})
-        resets = [one for one in some if one.verb == "reset"]
+    for change in oracle.history.changes:
+        changes.setdefault(change.key, []).append(change)
+    for requests in changes.values():
+        names = sorted({request.element for request in requests if request.verb == "add"})
+        resets = [request for request in requests if request.verb == "reset"]
         elements = {
             name: _ElementHistory(
                 oracle,
-                resets + [one for one in some if one.element == name and one.verb in ("add", "remove")],
+                resets
+                + [
+                    request
+                    for request in requests
+                    if request.element == name and request.verb in ("add", "remove")
+                ],
             )
             for name in names
         }
-        for look in some:
-            if look.verb == "look" and look.outcome == "done":
+        for read in requests:
+            if read.verb == "look" and read.outcome == "done":
                 for name, element in elements.items():
-                    yield look, name, element
+                    yield read, name, element
 
 
 def _describe(change: TypedRequest) -> str:

@@ -1,4 +1,8 @@
-"""Small applications as workloads of a testbed. Each counts what eventual consistency costs it."""
+"""Sample applications that run as workloads of a testbed (``sim/testbed.py``).
+
+Each counts the anomalies that eventual consistency causes it: lost writes, and ids, jobs or locks that two
+clients both got.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +32,8 @@ class AuditedLoad(Load):
     """A load with the anomalies that its application has seen.
 
     Attributes:
-        acknowledged, lost: The writes that must last, and those of them that are missing in the end.
-        given, doubled: The numbers, jobs or locks that clients got, and those that another client had, too.
+        acknowledged, lost: The writes that must survive, and those of them that are missing at the end.
+        given, doubled: The ids, jobs or locks that clients got, and those that another client also had.
     """
 
     acknowledged: int = 0
@@ -39,7 +43,7 @@ class AuditedLoad(Load):
 
 
 class Application(ABC):
-    """An act of clients that remembers their answers. All clients of a run share one instance."""
+    """A client action that records its replies for the audit. All clients of a run share one instance."""
 
     def __init__(self, keys: KeyChoice) -> None:
         self._keys = keys
@@ -57,8 +61,11 @@ def _now_s() -> float:
 
 
 def _lag(missed_s: Iterable[float], sent_s: float) -> Lag:
-    """The lag of a read, from the times at which the writes that it lacks were acknowledged."""
-    earlier = [one for one in missed_s if one < sent_s]
+    """Return how many acknowledged writes a read missed, and the age of the oldest in ms.
+
+    ``missed_s`` has the acknowledgement times of the writes that the read lacks.
+    """
+    earlier = [acked_s for acked_s in missed_s if acked_s < sent_s]
     return len(earlier), 1000 * (sent_s - min(earlier, default=sent_s))
 
 
@@ -70,7 +77,7 @@ async def _last_reply(client: Client, command: bytes, key: bytes, *more: bytes) 
 
 
 class Carts(Application):
-    """Dynamo's carts: a client reads all siblings, and in half of the acts writes them back with an item."""
+    """Dynamo's shopping cart: read all siblings, and half the time write their union plus a new item."""
 
     def __init__(self, keys: KeyChoice) -> None:
         super().__init__(keys)
@@ -85,7 +92,7 @@ class Carts(Application):
         added_s = self._added_s[key]
 
         def lag(reply: object) -> Lag:
-            return _lag((added_s[one] for one in added_s.keys() - _items(reply)), sent_s)
+            return _lag((added_s[missing] for missing in added_s.keys() - _items(reply)), sent_s)
 
         reply = await client.ask(key, b"SADIK.GET", key, lag=lag)
         if adds and outcome_of(reply)[0] == "done":
@@ -100,11 +107,11 @@ class Carts(Application):
 
 
 def _items(reply: object) -> set[bytes]:
-    return {item for one in read_reply(reply).siblings for item in one.value.split()}
+    return {item for sibling in read_reply(reply).siblings for item in sibling.value.split()}
 
 
 class Counters(Application):
-    """Half of the requests are GET. The others are INCR, whose replies a program may take for ids."""
+    """Half of the requests are GET. The others are INCR, whose replies a program may use as unique ids."""
 
     def __init__(self, keys: KeyChoice) -> None:
         super().__init__(keys)
@@ -168,7 +175,7 @@ class Locks(Application):
     async def __call__(self, client: Client, rng: random.Random) -> None:
         key, sent_s = b"lock:%d" % self._keys(rng), _now_s()
         reply = await client.ask(key, b"SET", key, b"held", b"NX", b"PX", b"%d" % _LEASE_MS)
-        # A careful client does not use a lease of which half has passed.
+        # A careful client does not use a lease if half of it has already elapsed.
         if reply is None or outcome_of(reply)[0] != "done" or _now_s() - sent_s > _LEASE_MS / 2000:
             return
         self._given += 1

@@ -68,15 +68,15 @@ class TypedRequest:
 
 
 def draw_change(
-    client: int, node: str, now_ms: float, verb: ChangeVerb, place: int, number: int
+    client: int, node: str, now_ms: float, verb: ChangeVerb, target: int, number: int
 ) -> TypedRequest:
     """Make the request for a step of the plan.
 
     Args:
-        place: The key and the element, combined in one number.
+        target: The key and the element, combined in one number.
         number: Counts the changes of a run; it makes amounts and values different.
     """
-    element, key = divmod(place, KEYS)
+    element, key = divmod(target, KEYS)
     if verb == "remove" and key == _COUNTER:
         # A counter has no elements.
         verb = "add"

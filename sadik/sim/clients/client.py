@@ -1,4 +1,7 @@
-"""A simulated client, which sends its steps over RESP and records the requests and replies."""
+"""A simulated client, which sends its steps over RESP and records the requests and replies.
+
+``profiles/world.py`` runs one per client of the plan. The checkers later verify the recorded history.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ SETRANGE_SLOT_BYTES: Final = 40
 
 
 class OperationJournal:
-    """Numbers the operations of all clients of a world, and notes them in its trace and history.
+    """Numbers the operations of all clients of a run, and records them in its trace and history.
 
     Args:
         told_ms: Gives the time at which a node last sent bytes to a client's host; -1 if unknown.
@@ -95,7 +98,7 @@ class SimClient:
 
     Attributes:
         seq: Number of values that this client has written.
-        copies: Number of replicas of each key, and so the most answers that a request may ask for.
+        copies: N, the number of replicas of each key, and so the largest quorum that a request may use.
     """
 
     def __init__(
@@ -176,9 +179,9 @@ class SimClient:
         options = [b"R", b"%d" % primaries, b"PR", b"%d" % primaries] if primaries else []
         reply = await self._send(node, [b"SADIK.GET", key, *options])
         if self._journal.answered(operation, reply):
-            shown = read_reply(reply)
-            operation.context = shown.context
-            operation.values = seen_values(shown.siblings)
+            result = read_reply(reply)
+            operation.context = result.context
+            operation.values = seen_values(result.siblings)
             self._last_with_context[key] = operation
         self._journal.close(operation)
         return operation
@@ -228,8 +231,8 @@ class SimClient:
             commands = [[b"MULTI"], *commands, [b"EXEC"]]
         reply = await self._send(step.node, *commands)
         replies = reply if isinstance(reply, list) else [reply] * len(operations)
-        for operation, one in zip(operations, replies, strict=True):
-            self._finish(operation, one)
+        for operation, result in zip(operations, replies, strict=True):
+            self._finish(operation, result)
 
     async def _expire(self, step: Step, key: bytes) -> None:
         operation = self._begin_operation(key, "expire", step.node)
@@ -286,23 +289,28 @@ class SimClient:
         journal.answered(flush, await self._send(node, [b"FLUSHDB"]))
         journal.trace.note("flush", self.number, flush.node, flush.outcome, flush.reason)
 
-    async def change(self, node: int, verb: ChangeVerb, place: int) -> TypedRequest:
+    async def change(self, node: int, verb: ChangeVerb, target: int) -> TypedRequest:
         """Send a request to a counter or a collection. The arguments are those of ``draw_change``."""
         journal = self._journal
         number, name = len(journal.history.changes), self._addresses[node][0]
-        change = draw_change(self.number, name, journal.now_ms(), verb, place, number)
+        change = draw_change(self.number, name, journal.now_ms(), verb, target, number)
         journal.history.add(change)
         reply = await self._send(node, command_of(change))
         if journal.answered(change, reply):
             take_reply(change, reply)
-        told = (change.outcome, change.reason, change.found, *(part for one in change.shown for part in one))
-        journal.trace.note("change", self.number, name, *command_of(change), *told)
+        details = (
+            change.outcome,
+            change.reason,
+            change.found,
+            *(part for pair in change.shown for part in pair),
+        )
+        journal.trace.note("change", self.number, name, *command_of(change), *details)
         return change
 
-    async def use_queue(self, node: int, verb: QueueVerb, place: int) -> QueueRequest:
-        """Push to a queue, pop from it, or look at it."""
+    async def use_queue(self, node: int, verb: QueueVerb, target: int) -> QueueRequest:
+        """Push to a queue, pop from it, or read it whole."""
         journal, name = self._journal, self._addresses[node][0]
-        request = draw_request(self.number, name, journal.now_ms(), verb, place, len(journal.history.queued))
+        request = draw_request(self.number, name, journal.now_ms(), verb, target, len(journal.history.queued))
         journal.history.add(request)
         words = request.command()
         reply = await self._send(node, words)

@@ -58,11 +58,11 @@ async def over_http(
         *([f"Authorization: Bearer {token.decode()}"] if token else []),
     ]
     request = "\r\n".join([*head, "", ""]).encode() + body
-    answer = await send_request(address, request, patience_s)
-    if isinstance(answer, Lost):
-        return answer
+    response = await send_request(address, request, patience_s)
+    if isinstance(response, Lost):
+        return response
     try:
-        return _reply_of(answer)
+        return _reply_of(response)
     except (HTTPException, msgspec.DecodeError) as error:
         return Lost(f"closed in the middle of an answer: {type(error).__name__}", sent=True)
 
@@ -107,7 +107,7 @@ def parse_response(received: bytes) -> HTTPResponse:
 
 
 def _reply_of(received: bytes) -> object:
-    """Convert an HTTP response to the command's reply. A cut one raises HTTPException or DecodeError."""
+    """Convert an HTTP response to a RESP reply. Raises HTTPException or DecodeError if it is truncated."""
     response = parse_response(received)
     body = response.read()
     context = response.headers.get(_CONTEXT_HEADER, "").encode()
@@ -117,11 +117,11 @@ def _reply_of(received: bytes) -> object:
     if "siblings" in document:
         values = [
             [
-                base64.b64decode(one["value"]),
-                one["stamp_ms"],
-                NEVER if one["expires_at_ms"] is None else one["expires_at_ms"],
+                base64.b64decode(sibling["value"]),
+                sibling["stamp_ms"],
+                NEVER if sibling["expires_at_ms"] is None else sibling["expires_at_ms"],
             ]
-            for one in document["siblings"]
+            for sibling in document["siblings"]
         ]
         return [document["context"].encode(), values]
     text = f"{document['code']} {document['detail']}"

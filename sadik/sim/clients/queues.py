@@ -51,8 +51,8 @@ class QueueRequest:
 
 
 def draw_request(
-    client: int, node: str, now_ms: float, verb: QueueVerb, place: int, number: int
+    client: int, node: str, now_ms: float, verb: QueueVerb, target: int, number: int
 ) -> QueueRequest:
     """Make the request for a step of the plan. ``number`` is unique in the run, and names a new job."""
     jobs = (b"j%d" % number,) if verb == "push" else ()
-    return QueueRequest(client, node, now_ms, PREFIX + b"q%d" % (place % QUEUES), verb, jobs)
+    return QueueRequest(client, node, now_ms, PREFIX + b"q%d" % (target % QUEUES), verb, jobs)

@@ -69,6 +69,8 @@ def outcome_of(reply: object) -> tuple[Outcome, str]:
 def seen_values(siblings: Iterable[Sibling]) -> tuple[Seen, ...]:
     """Convert the siblings of a read to the values that the history records."""
     return tuple(
-        Seen(one.value, one.stamp_ms, NEVER if one.expires_at_ms is None else one.expires_at_ms)
-        for one in siblings
+        Seen(
+            sibling.value, sibling.stamp_ms, NEVER if sibling.expires_at_ms is None else sibling.expires_at_ms
+        )
+        for sibling in siblings
     )

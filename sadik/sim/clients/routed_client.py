@@ -84,7 +84,9 @@ class RoutedClient(Cluster):
     def _choose(self, operation: Operation) -> Pool:
         if operation.tried or not overrides(self._policy, "choose"):
             return super()._choose(operation)
-        replicas = {str(place.node): place.address for place in self._primaries(operation) if place.address}
+        replicas = {
+            str(replica.node): replica.address for replica in self._primaries(operation) if replica.address
+        }
         if not replicas or (chosen := self._policy.choose(list(replicas))) is None:
             return super()._choose(operation)
         if chosen not in replicas:

@@ -65,10 +65,10 @@ class SessionClient(SimClient):
     async def read(self, node: int, key: bytes, *, primaries: int = 0) -> Operation:
         """Read a key through the session, which ignores ``node`` and ``primaries``."""
         operation = self._journal.ask(self, key, "read", "")
-        found = await self._call(operation, lambda session: session.get(key))
+        result = await self._call(operation, lambda session: session.get(key))
         if operation.outcome == "done":
-            operation.context = found.context
-            operation.values = seen_values(found.siblings)
+            operation.context = result.context
+            operation.values = seen_values(result.siblings)
             self._last_with_context[key] = operation
         self._journal.close(operation)
         return operation
@@ -109,7 +109,7 @@ class SessionClient(SimClient):
     async def _call(self, operation: Operation, call: Callable[[Session], Awaitable[Any]]) -> Any:
         """Call the session, and record the outcome. Returns the call's result, or None on failure."""
         try:
-            found = await call(await self._open_client())
+            result = await call(await self._open_client())
         except SadikError as error:
             operation.end_ms = self._journal.now_ms()
             maybe = operation.writes and getattr(error, "maybe_applied", False)
@@ -118,7 +118,7 @@ class SessionClient(SimClient):
             return None
         operation.end_ms = self._journal.now_ms()
         operation.outcome = "done"
-        return found
+        return result
 
     async def _open_client(self) -> Client:
         if self._client is None:

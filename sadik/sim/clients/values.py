@@ -1,4 +1,4 @@
-"""Values that name their writers, so that a reader can tell whose write it sees, and whether it is whole."""
+"""Self-describing values, from which a checker learns who wrote them, and whether they are intact."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Judges whether the reads of a testbed's clients are stale."""
+"""Detects and measures stale reads for the clients of a testbed (``sim/load.py``)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Ledger:
     if a write that was acknowledged before the read replaces all values that the read shows.
 
     Attributes:
-        untracked: The keys that other commands have written. Their reads cannot be judged.
+        untracked: The keys that other commands have written. Their staleness cannot be measured.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Ledger:
         """Register a new write. Returns its number and its value."""
         self._ended_s.append(_NEVER)
         number = len(self._ended_s) - 1
-        # Values that no link can compress.
+        # Pad with random bytes, so that no link can compress the value.
         rest = random.Random(number).randbytes(max(0, bytes_min - len(str(number)) - 1))
         return number, b"%d." % number + rest
 
@@ -44,7 +44,7 @@ class Ledger:
         return number
 
     def deletes(self, key: bytes) -> Sequence[bytes]:
-        """Values that stand for the deletes of a key. A read that finds nothing may show any of them."""
+        """Placeholder values for a key's deletes. A read that finds nothing may have seen any of them."""
         return self._deletes.get(key, ())
 
     def acknowledge(self, number: int, key: bytes, began_s: float, now_s: float) -> None:

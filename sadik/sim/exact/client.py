@@ -1,4 +1,4 @@
-"""A client of the exact bucket, which sends its steps and records the replies."""
+"""A simulated client of the strongly consistent bucket: it sends its steps and records the replies."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class ExactClient:
         self._connections = Connections(EXACT)
 
     async def run(self, steps: Sequence[ExactStep], within_s: float) -> None:
-        """Take the steps, each at its time or later. None begins after ``within_s``."""
+        """Run the steps, each at its scheduled time or later. None begins after ``within_s``."""
         now_s = asyncio.get_running_loop().time
         began_s = now_s()
         for step in steps:
@@ -66,7 +66,7 @@ class ExactClient:
             await self.take(step)
 
     async def take(self, step: ExactStep) -> list[ExactRequest]:
-        """Take one step, and return its last requests."""
+        """Run one step, and return its last requests."""
         node, commands = step.node, [self._with_seen_value(command) for command in step.commands]
         if step.way in ("multi", "watch", "script"):
             return await self._transact(step, commands)
@@ -85,7 +85,7 @@ class ExactClient:
             ]
             address = Address(self._addresses[node][1].host, HTTP_PORT)
             reply = await over_http(address, EXACT, words, self._patience_s)
-            shown = [one[0] for one in reply[1]] or [None] if isinstance(reply, list) else None
+            shown = [sibling[0] for sibling in reply[1]] or [None] if isinstance(reply, list) else None
             self._finish_request(requests[0], reply, shown)
         else:
             replies = await self._send(node, [command.split() for command in commands])
@@ -132,24 +132,24 @@ class ExactClient:
 
     def _finish_request(self, request: ExactRequest, reply: object, replies: Sequence[object] | None) -> None:
         """Record a request's outcome from ``reply``, and the results of its commands from ``replies``."""
-        is_verdict = (
+        is_command_error = (
             isinstance(reply, ErrorReply) and reply.code in _RESULT_ERRORS and MAYBE_APPLIED not in reply.text
         )
-        if self._journal.answered(request, None if is_verdict else reply) and replies is not None:
-            request.replies = [_in_model_form(one) for one in replies]
+        if self._journal.answered(request, None if is_command_error else reply) and replies is not None:
+            request.replies = [_in_model_form(result) for result in replies]
             for command, value in zip(request.commands, request.replies, strict=False):
                 if command.startswith("SMEMBERS ") and isinstance(value, list):
                     value.sort()
                 elif command.startswith("GET ") and isinstance(value, str):
                     self._last_read_values[command.split()[1]] = value
-        told = request.reason or request.replies
-        facts = (
+        result = request.reason or request.replies
+        fields = (
             f"c{self.number} #{request.number}",
             "; ".join(request.commands),
             request.node,
             request.outcome,
         )
-        self._journal.trace.note("exact", *facts, told)
+        self._journal.trace.note("exact", *fields, result)
 
     async def _send(
         self, node: int, commands: Sequence[Sequence[str]], *, may_connect: bool = True
@@ -161,10 +161,10 @@ class ExactClient:
         connection = await self._connections.connect(address)
         if isinstance(connection, Lost):
             return [connection] * len(commands)
-        answers = [connection.ask(encode([word.encode() for word in words])) for words in commands]
-        await asyncio.wait(answers[-1:], timeout=self._patience_s)
-        replies = [one.result() if one.done() else TIMED_OUT for one in answers]
-        if not answers[-1].done():
+        futures = [connection.ask(encode([word.encode() for word in words])) for words in commands]
+        await asyncio.wait(futures[-1:], timeout=self._patience_s)
+        replies = [future.result() if future.done() else TIMED_OUT for future in futures]
+        if not futures[-1].done():
             self._connections.abort(address)
         return replies
 
@@ -177,4 +177,4 @@ def _in_model_form(reply: object) -> Any:
         return reply.text
     if isinstance(reply, dict):
         return sorted(_in_model_form(list(pair)) for pair in reply.items())
-    return [_in_model_form(one) for one in reply] if isinstance(reply, list) else reply
+    return [_in_model_form(element) for element in reply] if isinstance(reply, list) else reply

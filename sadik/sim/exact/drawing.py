@@ -1,4 +1,4 @@
-"""Draws the steps of the exact bucket's clients, and faults that follow closely on each other."""
+"""Randomly generates the steps of the strongly consistent bucket's clients, and dense fault chains."""
 
 from __future__ import annotations
 
@@ -68,23 +68,25 @@ _WAY_WEIGHTS: Final[dict[Way, float]] = {
 
 
 def with_exact(plan: Plan, rng: random.Random, kinds: Sequence[FaultKind], steps: int) -> Plan:
-    """Add steps for the exact bucket, faults of the given kinds, and layout changes to a plan.
+    """Add steps for the strongly consistent bucket, faults of ``kinds`` and layout changes to a plan.
 
     Data is lost only where each partition has three voters or more at all times.
     """
     shape = plan.shape
     sizes = [rng.choice((1, 2, 3, 3, 4, 5)) for _ in range(rng.choice((0, 0, 0, 1, 2)))]
     may_lose = min(shape.nodes, shape.exact_n, *sizes) >= _VOTERS_FOR_LOSSES
-    kinds = [one for one in kinds if may_lose or one not in LOSSES]
+    kinds = [kind for kind in kinds if may_lose or kind not in LOSSES]
     lost = plan.lost if may_lose else ()
-    unlucky = None
-    if lost or any(one in _SILENT_DAMAGE for one in kinds):
-        unlucky = lost[0] if lost else rng.randrange(shape.nodes)
-    faults = tuple(sorted(_draw_faults(rng, kinds, plan, unlucky), key=lambda one: one.at_s))
+    lossy_node = None
+    if lost or any(kind in _SILENT_DAMAGE for kind in kinds):
+        lossy_node = lost[0] if lost else rng.randrange(shape.nodes)
+    faults = tuple(sorted(_draw_faults(rng, kinds, plan, lossy_node), key=lambda fault: fault.at_s))
     changes = [Rearrangement(rng.uniform(0.1, 0.8) * plan.horizon_s, "resize", copies=n) for n in sizes]
     if rng.random() < 0.4:
         changes += draw_rearrangements(rng, 3, shape, plan.horizon_s, faults)
-    moments = [moment for one in faults for moment in _critical_moments(one, shape.peer_timeout_ms / 1000)]
+    moments = [
+        moment for fault in faults for moment in _critical_moments(fault, shape.peer_timeout_ms / 1000)
+    ]
     return replace(
         plan,
         disturbances=faults,
@@ -97,54 +99,54 @@ def with_exact(plan: Plan, rng: random.Random, kinds: Sequence[FaultKind], steps
 
 
 def _draw_faults(
-    rng: random.Random, kinds: Sequence[FaultKind], plan: Plan, unlucky: int | None
+    rng: random.Random, kinds: Sequence[FaultKind], plan: Plan, lossy_node: int | None
 ) -> Iterator[Disturbance]:
     """Draw a chain of faults.
 
     Most begin near the start or end of the previous one, or during the election that follows.
 
     Args:
-        unlucky: The only node that may lose data; None if any node may.
+        lossy_node: The only node that may lose data; None if any node may.
     """
-    everybody = tuple(range(len(plan.shape.names)))
+    all_nodes = tuple(range(len(plan.shape.names)))
     at_s = rng.uniform(0.1, 0.8)
     while kinds and at_s < 0.9 * plan.horizon_s:
         kind = rng.choice(kinds)
         lasts_s = rng.choice((0.03, 0.3, 1.0, 1.5, 3.0)) * rng.uniform(0.5, 1.5)
         lasts_s = min(lasts_s, 1.1 * plan.horizon_s - at_s)
-        node = rng.choice(everybody) if rng.random() < 0.3 else rng.randrange(plan.shape.nodes)
-        one = Disturbance(kind, at_s, lasts_s, (node,), (), rng.getrandbits(30))
+        node = rng.choice(all_nodes) if rng.random() < 0.3 else rng.randrange(plan.shape.nodes)
+        fault = Disturbance(kind, at_s, lasts_s, (node,), (), rng.getrandbits(30))
         if kind in ("split", "slow", "clog", "reset"):
-            others = tuple(other for other in everybody if other != node)
+            others = tuple(other for other in all_nodes if other != node)
             if rng.random() < 0.5:
                 others = tuple(rng.sample(others, rng.randint(1, len(others))))
-            there, back = replace(one, others=others), replace(one, nodes=others, others=(node,))
+            outbound, inbound = replace(fault, others=others), replace(fault, nodes=others, others=(node,))
             if kind == "split" and rng.random() < 0.3:
-                # The links come back one by one, so an old owner meets a voter before the new owner.
-                for other in everybody:
+                # The links heal one by one, so an old leader reaches a voter before the new leader.
+                for other in all_nodes:
                     if other != node:
                         yield from _two_way_split(node, (other,), at_s, rng.uniform(0.8, 2.2))
             else:
-                yield from rng.choice(((there,), (back,), (there, back), (there, back)))
+                yield from rng.choice(((outbound,), (inbound,), (outbound, inbound), (outbound, inbound)))
         elif kind == "clock":
-            yield replace(one, amount=rng.choice((-1, 1)) * rng.randint(1, rng.choice((100, 400, 2000))))
+            yield replace(fault, amount=rng.choice((-1, 1)) * rng.randint(1, rng.choice((100, 400, 2000))))
         elif kind == "power_cut" and rng.random() < 0.4:
-            yield replace(one, nodes=everybody, lasts_s=min(lasts_s, 0.5))
+            yield replace(fault, nodes=all_nodes, lasts_s=min(lasts_s, 0.5))
         elif kind == "pause" and rng.random() < 0.5:
-            # The machine is frozen, so it does not hear at once that its links were closed.
-            yield one
+            # The machine is frozen, so it does not notice at once that its links were closed.
+            yield fault
             yield from _two_way_split(
-                node, tuple(other for other in everybody if other != node), at_s, lasts_s + 0.2
+                node, tuple(other for other in all_nodes if other != node), at_s, lasts_s + 0.2
             )
         elif kind in LOSSES:
-            one = one if unlucky is None else replace(one, nodes=(unlucky,))
+            fault = fault if lossy_node is None else replace(fault, nodes=(lossy_node,))
             if rng.random() < 0.5:
-                yield from _draw_loss_of_majority(rng, one, plan)
+                yield from _draw_loss_of_majority(rng, fault, plan)
                 lasts_s = 2.5
             else:
-                yield one
+                yield fault
         else:
-            yield one
+            yield fault
         soon_s = rng.expovariate(1 / rng.choice((0.003, 0.03, 0.5)))
         close = rng.choice((soon_s, rng.uniform(0, lasts_s), max(0, lasts_s - soon_s), lasts_s + soon_s))
         # Some faults wait until the partitions serve again, because only then are there writes to lose.
@@ -157,24 +159,26 @@ def _two_way_split(node: int, others: tuple[int, ...], at_s: float, lasts_s: flo
 
 
 def _draw_loss_of_majority(rng: random.Random, loss: Disturbance, plan: Plan) -> Iterator[Disturbance]:
-    """Draw three faults: one node misses writes, a second loses them, and a third crashes with them."""
-    everybody = range(len(plan.shape.names))
-    behind, away = rng.sample([one for one in range(plan.shape.nodes) if one not in loss.nodes], 2)
+    """Draw three faults: one node misses writes, a second loses them, and a third crashes holding them."""
+    all_nodes = range(len(plan.shape.names))
+    behind, away = rng.sample([node for node in range(plan.shape.nodes) if node not in loss.nodes], 2)
     missed_s = rng.uniform(0.7, 1.2)
-    yield from _two_way_split(behind, tuple(one for one in everybody if one != behind), loss.at_s, missed_s)
+    yield from _two_way_split(
+        behind, tuple(node for node in all_nodes if node != behind), loss.at_s, missed_s
+    )
     yield replace(loss, at_s=loss.at_s + missed_s, lasts_s=1.0 if loss.kind == "eio" else 0.03)
     yield Disturbance("crash", loss.at_s + missed_s, 1.5, (away,), (), 1)
 
 
 def _critical_moments(fault: Disturbance, silence_s: float) -> list[Moment]:
-    """The times at which requests matter most for a fault."""
+    """The times around a fault at which requests are most likely to expose a bug, each with its node."""
     node, end_s = min(fault.nodes, fault.others or fault.nodes, key=len)[0], fault.at_s + fault.lasts_s
-    found = [(fault.at_s, node), (end_s, node)]
+    moments = [(fault.at_s, node), (end_s, node)]
     if fault.kind in ("split", "pause") and fault.lasts_s > silence_s:
-        # The others elect a new owner now, and the old one may not know of it.
-        found.append((fault.at_s + silence_s, node))
+        # The other nodes elect a new leader now, and the old leader may not know it.
+        moments.append((fault.at_s + silence_s, node))
     # Only the writes right before a power cut wait for a sync.
-    return found + [(fault.at_s - 0.005, node)] * (4 if fault.kind == "power_cut" else 0)
+    return moments + [(fault.at_s - 0.005, node)] * (4 if fault.kind == "power_cut" else 0)
 
 
 def _draw_steps(rng: random.Random, total: int, plan: Plan, moments: Sequence[Moment]) -> Iterator[ExactStep]:
@@ -197,13 +201,15 @@ def _draw_steps(rng: random.Random, total: int, plan: Plan, moments: Sequence[Mo
 
     for at_s, struck in sorted(times + anywhere[4:]):
         slot, node = rng.randrange(len(families)), rng.choice((struck, rng.randrange(nodes)))
-        # A client keeps to one node. So its connection is open, and a silent node holds up no other client.
+        # Each client sticks to one node, so its connection is open, and a hung node delays no other client.
         client = rng.choice(range(node % CLIENTS, CLIENTS, nodes))
         (way,) = rng.choices(list(_WAY_WEIGHTS), list(_WAY_WEIGHTS.values()))
         way, forms = _draw_templates(rng, way, families[slot])
         commands = [" ".join(filled(word, slot) for word in form.split()) for form in forms]
         if way == "flush":
-            commands = [f"UNLINK {key_of(one, letter)}" for one in range(len(families)) for letter in KEYS]
+            commands = [
+                f"UNLINK {key_of(index, letter)}" for index in range(len(families)) for letter in KEYS
+            ]
         yield ExactStep(client, round(at_s, 5), node, way, tuple(commands))
 
 
@@ -218,7 +224,9 @@ def _draw_templates(rng: random.Random, way: Way, family: Sequence[str]) -> tupl
             rng.choice(family),
         ]
     if way in ("multi", "watch", "script"):
-        fitting = [one for one in family if way != "script" or not one.startswith(_NOT_IN_SCRIPTS)]
+        fitting = [
+            template for template in family if way != "script" or not template.startswith(_NOT_IN_SCRIPTS)
+        ]
         return "multi" if way == "watch" else way, rng.choices((*fitting, "INCR @n"), k=rng.randint(2, 3))
     return "flush" if way == "flush" else "pipeline", rng.choices(family, k=rng.choice((1, 1, 1, 1, 2, 4)))
 

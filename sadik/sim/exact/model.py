@@ -1,4 +1,7 @@
-"""A model of the workload's commands on a single server. It shares no code with the product."""
+"""A single-server model of the workload's commands, for the linearizability checker.
+
+It shares no code with the product.
+"""
 
 from __future__ import annotations
 
@@ -72,14 +75,16 @@ def run(keys: Keys, words: Sequence[str], clock: tuple[float, float]) -> Any:
     name, key, *rest = words
     match name:
         case "MGET":
-            return [_value(keys, one) for one in words[1:]]
+            return [_value(keys, other_key) for other_key in words[1:]]
         case "MSET":
-            keys.update((one, LiveKey(value)) for one, value in zip(words[1::2], words[2::2], strict=True))
+            keys.update(
+                (other_key, LiveKey(value)) for other_key, value in zip(words[1::2], words[2::2], strict=True)
+            )
             return "OK"
         case "DEL" | "UNLINK":
-            return sum(keys.pop(one, None) is not None for one in words[1:])
+            return sum(keys.pop(other_key, None) is not None for other_key in words[1:])
         case "EXISTS":
-            return sum(one in keys for one in words[1:])
+            return sum(other_key in keys for other_key in words[1:])
         case "RENAME":
             if key not in keys:
                 return NO_KEY

@@ -1,4 +1,7 @@
-"""The planned steps and the recorded requests of the exact bucket's clients."""
+"""The planned steps and the recorded requests of the strongly consistent bucket's clients.
+
+A *slot* here is a group of keys with the same hash tag, such as ``{3}a`` and ``{3}n``.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +29,10 @@ class ExactStep:
     Attributes:
         at_s: Seconds since the first phase began. The step is late if its client still waits for a reply.
         node: The number of the node that is asked.
-        way: In a ``pipeline`` each command stands for itself. ``multi``, ``watch`` and ``script`` make one
-            request of all commands. ``watch`` first watches the key of the first command, and reads it.
-            ``http`` sends GET, SET or UNLINK as an HTTP request. ``flush`` sends FLUSHDB, which counts as the
-            commands.
+        way: How the commands are sent. In a ``pipeline`` each is a request of its own. ``multi``, ``watch``
+            and ``script`` make one atomic request of all commands. ``watch`` first watches the key of the
+            first command, and reads it. ``http`` sends GET, SET or UNLINK as an HTTP request. ``flush`` sends
+            FLUSHDB, which the history records as the step's commands.
         commands: The commands as text, with spaces between the words.
     """
 
@@ -46,7 +49,7 @@ class ExactRequest:
 
     Attributes:
         number: Counts the requests of a run from 0.
-        replies: One for each command, in the form of ``model.run``; None if they tell nothing.
+        replies: One per command, in the form of ``model.run``; None if there is nothing to compare.
         after: The number of the first request of its pipeline.
         watched: A key, and the value that the key must have at that instant.
     """
