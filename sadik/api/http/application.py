@@ -1,17 +1,17 @@
-"""HTTP requests from routing and authorisation to the answer.
+"""The HTTP request handler: routing, authentication, quotas, and dispatch to the ``*_routes`` modules.
 
-Rules that clients can see:
+Behaviour that clients can rely on:
 
-* ``/health``, ``/ready`` and the files of the dashboard are open; all else, ``/metrics`` too, requires a
-  log-in where the node has a secret: that secret (``Authorization: Bearer secret``, or Basic with any name),
-  a user's name and password, or a user's token (Bearer). Each route says what right it asks for.
-* ``Accept: application/json`` always gives the JSON shape, for one value as for siblings. Without it one
-  value is 200 with its own type, several are 300 ``multipart/mixed``. Nothing is 404, a problem document that
-  also has ``siblings: []`` and the ``context`` of a tombstone.
-* Reads honour ``If-Match`` and ``If-None-Match``, and so do writes of values in exact buckets. Other writes
-  refuse preconditions, because an eventually consistent bucket cannot keep what they promise.
-* Unknown parameters are refused, except on ``/health``, ``/ready`` and ``/metrics``, whose callers add their
-  own.
+* ``/health``, ``/ready`` and the dashboard's files are public. If the node has a secret, all other routes,
+  even ``/metrics``, need that secret (``Authorization: Bearer secret``, or Basic with any name), a user's
+  name and password, or a user's token (Bearer). Each route declares the permission that it requires.
+* ``Accept: application/json`` always returns JSON, for one value as for siblings. Without it, one value is a
+  200 with its own type, and several are a 300 ``multipart/mixed``. A key without a value is a 404, whose
+  problem document (``problems.py``) also has ``siblings: []`` and the ``context`` of any tombstone.
+* Reads honour ``If-Match`` and ``If-None-Match``, and so do writes of values in strongly consistent buckets.
+  Other writes reject preconditions, because an eventually consistent bucket cannot guarantee them.
+* Unknown query parameters are rejected, except on ``/health``, ``/ready`` and ``/metrics``, whose callers add
+  their own.
 """
 
 from __future__ import annotations
@@ -76,9 +76,10 @@ _ROUTES_IGNORING_QUERY: Final = (Route.HEALTH, Route.READY, Route.METRICS)
 _ROUTES_PARSING_QUERY: Final = (Route.CAN_STOP, Route.STAGE, Route.TRACE, *backup_routes.ROUTES)
 _KEY_ROUTES: Final = (Route.VALUE, Route.KEYS, *typed_routes.TYPES)
 _NEEDS_READY: Final = (*_KEY_ROUTES, Route.BUCKETS, Route.BUCKET, Route.LINES)
+# Routes whose GET responses count against the budget of bytes in transfer.
 _LARGE_ANSWERS: Final = _KEY_ROUTES
 _SPARE_REQUESTS: Final = (("GET", Route.LINES), ("DELETE", Route.BUCKET))
-"""Reads whose answers count against the budget of bytes in transfer."""
+"""The only requests that may name a spare bucket (see ``SPARE_PREFIX``): export and removal."""
 _FALSE: Final = ("0", "false")
 _TRUE: Final = ("", "1", "true")
 
@@ -131,7 +132,7 @@ class Application:
         self.budget = ByteBudget(limits.transfer_bytes_max)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request, whatever goes wrong; aiohttp calls this."""
+        """Handle one request. Every error becomes a problem response. Called by aiohttp."""
         connection = cast(HttpConnection, request.protocol)
         connection.on_request_start()
         started_ns = self._clock.monotonic_ns()
@@ -173,15 +174,15 @@ class Application:
         return response
 
     async def _authorize(self, request: web.BaseRequest, target: Target) -> User:
-        """The user who sends a request. Raises ``ProblemError`` without a log-in, or without the right."""
+        """Authenticate and authorize a request, and return its user. Raises ``ProblemError`` (401, 403)."""
         # ``_check_request`` refuses methods that the route does not take.
-        right = target.route.methods.get(request.method, Right.ANYONE)
+        needed = target.route.methods.get(request.method, Right.ANYONE)
         if target.bucket.startswith(SPARE_PREFIX):
-            # An operator may export and remove a spare bucket that a restore has brought.
-            right = Right.OPERATE
+            # An operator may export and remove a spare bucket that a restore has created.
+            needed = Right.OPERATE
             if (request.method, target.route) not in _SPARE_REQUESTS:
                 refuse_spare(target.bucket)
-        is_open = right is Right.STRANGER or (target.route is Route.INDEX and _is_browser(request))
+        is_open = needed is Right.STRANGER or (target.route is Route.INDEX and _is_browser(request))
         if is_open or not self._logins.wanted:
             return OPERATOR
         user = await self._log_in(request)
@@ -189,8 +190,10 @@ class Application:
             challenge = {"WWW-Authenticate": 'Bearer realm="sadik", Basic realm="sadik"'}
             detail = "this node wants its secret, or a user's name and password"
             raise ProblemError(401, "NOAUTH", detail, headers=challenge, close=True)
-        if not user.may(right, target.bucket):
-            raise ProblemError(403, "NOPERM", user.refusal(right, target.bucket), close=request.can_read_body)
+        if not user.may(needed, target.bucket):
+            raise ProblemError(
+                403, "NOPERM", user.refusal(needed, target.bucket), close=request.can_read_body
+            )
         return user
 
     async def _log_in(self, request: web.BaseRequest) -> User | None:
@@ -198,13 +201,13 @@ class Application:
         if len(offered) != 1:
             return None
         scheme, _, credentials = offered[0].strip().partition(" ")
-        given = credentials.strip().encode(errors="surrogateescape")
+        secret = credentials.strip().encode(errors="surrogateescape")
         if scheme.lower() == "bearer":
-            return self._logins.by_token(given)
+            return self._logins.by_token(secret)
         if scheme.lower() != "basic":
             return None
         try:
-            name, _, password = base64.b64decode(given, validate=True).partition(b":")
+            name, _, password = base64.b64decode(secret, validate=True).partition(b":")
         except binascii.Error:
             return None
         if not name or self._logins.is_secret(password):
@@ -220,7 +223,7 @@ class Application:
             detail = f"{route.template} takes {allowed}"
             raise ProblemError(405, "METHOD", detail, headers={"Allow": allowed}, close=request.can_read_body)
         if route in _NEEDS_READY and not self._served:
-            # Checked until the first success: later a missed quorum is an error of its own request.
+            # Checked only until the node was ready once. Later a missed quorum fails just that request.
             self._served = self._readiness.was_ready()
             if not self._served:
                 raise problems.loading()
@@ -232,7 +235,7 @@ class Application:
             raise InvalidRequest(f"{route.template} takes no query parameters")
 
     def _take(self, request: web.BaseRequest, target: Target, user: User) -> None:
-        """Count a request for data against the limits of its user and bucket, before it runs.
+        """Charge a data request to the quotas of its user and bucket, before it runs.
 
         A POST is counted later, by its body (``_charge_body``).
 
@@ -252,7 +255,7 @@ class Application:
             allowance.charge(1)
 
     def _charge_body(self, target: Target, user: User, body: bytes) -> None:
-        """Count the lines or elements of a posted body. Raises the errors of ``Allowance.take``."""
+        """Charge each line or element of a POST body to the quotas. Raises like ``Allowance.take``."""
         allowance = self._allowance(target, user)
         if allowance is None or not body:
             return
@@ -271,8 +274,8 @@ class Application:
         self, request: web.BaseRequest, target: Target, reservation: Reservation, user: User
     ) -> web.Response:
         """Answer a request, and write administrative changes to the audit log."""
-        right = target.route.methods[request.method]
-        if right.level < Level.ADMIN or request.method in ("GET", "HEAD") or target.route is Route.RESTORE:
+        needed = target.route.methods[request.method]
+        if needed.level < Level.ADMIN or request.method in ("GET", "HEAD") or target.route is Route.RESTORE:
             return await self._answer(request, target, reservation, user)
         change = f"{request.method} {request.raw_path}"
         with audited(user.name, client_address(request), change, partial(_audited_arguments, reservation)):
@@ -304,8 +307,8 @@ class Application:
                 return response
             case Route.TRACE:
                 body = await self._json_body(request, self._limits.document_bytes_max, reservation)
-                piece = trace_routes.answer(self._tracer, target, request.method, body)
-                return _json(piece) if piece is not None else web.Response(status=204)
+                trace_chunk = trace_routes.answer(self._tracer, target, request.method, body)
+                return _json(trace_chunk) if trace_chunk is not None else web.Response(status=204)
             case Route.BUCKETS:
                 readable = [name for name in self._buckets.listed() if user.may(Right.READ, name)]
                 return _json({"buckets": [escape(name) for name in readable]})
@@ -327,8 +330,8 @@ class Application:
             case Route.READY:
                 if not self._readiness.ready():
                     raise problems.loading(self._readiness.trouble)
-                trouble = self._readiness.trouble
-                return _json({"status": "ready"} | ({"trouble": trouble} if trouble else {}))
+                reason = self._readiness.trouble
+                return _json({"status": "ready"} | ({"trouble": reason} if reason else {}))
             case Route.METRICS:
                 accepted = ",".join(request.headers.getall("Accept", []))
                 body, content_type = await whole_node.metrics(self._administration, self._registry, accepted)
@@ -355,7 +358,7 @@ class Application:
                 return await self._operator_route(request, route, target.query, reservation, user)
 
     def _must_stop_waiting(self, request: web.BaseRequest, target: Target, user: User) -> bool:
-        """Whether the client of a pop has gone, or its user has lost the right to the bucket."""
+        """Whether a blocking pop must end, because its client has left or lost write permission."""
         current = user if user is OPERATOR else self._logins.users.user(user.name)
         return request.transport is None or current is None or not current.may(Right.WRITE, target.bucket)
 
@@ -375,7 +378,7 @@ class Application:
         return await self._body(request, bytes_max, reservation)
 
     async def _backup_body(self, request: web.BaseRequest, route: Route, reservation: Reservation) -> bytes:
-        """The body of a POST to a route of backups, which need not be JSON; nothing for other methods."""
+        """Read the body of a POST to a backup route, which need not be JSON. Empty for other methods."""
         if request.method != "POST":
             return b""
         backup_routes.check_type(request, route)
@@ -416,7 +419,7 @@ class Application:
         return response
 
     def tap(self, note: Note) -> AbstractContextManager[None]:
-        """Pass the requests for values to a trace. Typed routes run commands, which the executor traces."""
+        """Report value requests to a trace. Typed routes run commands, which the executor traces."""
         value = self._value
 
         async def noted(request: web.BaseRequest, target: Target, reservation: Reservation) -> web.Response:
@@ -431,8 +434,8 @@ class Application:
 
     async def _read(self, request: web.BaseRequest, target: Target, options: RequestOptions) -> web.Response:
         is_exact = self._buckets.is_exact(target.bucket)
-        found = await self._values.read(target.bucket, target.key, options)
-        siblings, context = found.siblings, found.context
+        result = await self._values.read(target.bucket, target.key, options)
+        siblings, context = result.siblings, result.context
         headers = {"Vary": "Accept", "Cache-Control": "no-cache"}
         if is_exact:
             headers[bodies.READ_HEADER] = "may-be-old" if options.r == 1 else "exact"
@@ -442,11 +445,11 @@ class Application:
             members = {"context": context.decode("ascii"), "siblings": []}
             raise ProblemError(404, "NOTFOUND", "the key has no value", members=members, headers=headers)
         form = "json" if _wants_json(request) else "one" if len(siblings) == 1 else "multipart"
-        headers["ETag"] = preconditions.tag_of(found, form, is_exact=is_exact)
+        headers["ETag"] = preconditions.tag_of(result, form, is_exact=is_exact)
         # Conditions only apply to answers that would be 200 (RFC 9110, 13.2.1), so siblings are always sent.
         if len(siblings) == 1 and preconditions.is_unchanged(request, headers):
             return web.Response(status=304, headers=headers)
-        # A browser must not run a stored value with the rights of this node's own pages.
+        # A browser must not run a stored value as a script with the origin of this node's dashboard.
         headers["Content-Security-Policy"] = "sandbox"
         body, described = _represent(siblings, context, form)
         return web.Response(
@@ -487,8 +490,8 @@ class Application:
 
 def _audited_arguments(reservation: Reservation) -> dict[str, object]:
     """The document that was sent with a request, for the audit log."""
-    given = msgspec.json.decode(reservation.document or b"{}")
-    return {name: value for name, value in given.items() if name not in ("password", "salt")}
+    arguments = msgspec.json.decode(reservation.document or b"{}")
+    return {name: value for name, value in arguments.items() if name not in ("password", "salt")}
 
 
 def client_address(request: web.BaseRequest) -> str:
@@ -520,7 +523,7 @@ def _is_browser(request: web.BaseRequest) -> bool:
 
 
 def _file(request: web.BaseRequest, name: str) -> web.Response:
-    """A file of the dashboard; a browser asks each time whether it has changed."""
+    """Serve a file of the dashboard. Browsers must revalidate it on every use."""
     file = page.FILES.get(name)
     if file is None:
         raise ProblemError(404, "NOROUTE", f"the dashboard has no file {name!r}")
@@ -541,7 +544,7 @@ def _json(document: object) -> web.Response:
 
 
 def _represent(siblings: list[versions.Value], context: bytes, form: str) -> tuple[bytes, dict[str, str]]:
-    """The body of an answer in one of the three forms, and the headers that describe it."""
+    """Return the response body and its headers in the given ``form``: "json", "one" or "multipart"."""
     if form == "json":
         return bodies.siblings_json(siblings, context), {"Content-Type": _JSON}
     if form == "one":
@@ -551,14 +554,14 @@ def _represent(siblings: list[versions.Value], context: bytes, form: str) -> tup
 
 
 def _context(request: web.BaseRequest) -> bytes | None:
-    given = request.headers.getall(bodies.CONTEXT_HEADER, [])
-    if len(given) > 1:
+    values = request.headers.getall(bodies.CONTEXT_HEADER, [])
+    if len(values) > 1:
         raise InvalidRequest(f"{bodies.CONTEXT_HEADER} is given twice")
-    if not given:
+    if not values:
         return None
-    if not given[0].isascii():
+    if not values[0].isascii():
         raise InvalidContext("a context is ASCII text as an answer gave it")
-    return given[0].encode("ascii")
+    return values[0].encode("ascii")
 
 
 def _metadata(request: web.BaseRequest) -> bytes:
@@ -574,17 +577,17 @@ def _metadata(request: web.BaseRequest) -> bytes:
     return bodies.encode_metadata(request.headers.get("Content-Type"), fields)
 
 
-def _flag(given: list[str], name: str) -> bool:
-    if len(given) > 1 or (given and given[0].lower() not in (*_TRUE, *_FALSE)):
+def _flag(values: list[str], name: str) -> bool:
+    if len(values) > 1 or (values and values[0].lower() not in (*_TRUE, *_FALSE)):
         raise InvalidRequest(f"{name} is 1 or 0, and given once")
-    return bool(given) and given[0].lower() in _TRUE
+    return bool(values) and values[0].lower() in _TRUE
 
 
 def _wants_json(request: web.BaseRequest) -> bool:
     """True where ``Accept`` names JSON and does not prefer multipart to it."""
     weights = {_JSON: 0.0, "multipart/mixed": 0.0}
-    for item in ",".join(request.headers.getall("Accept", [])).split(","):
-        kind, *parameters = (part.strip().lower() for part in item.split(";"))
+    for media_range in ",".join(request.headers.getall("Accept", [])).split(","):
+        kind, *parameters = (part.strip().lower() for part in media_range.split(";"))
         if kind in weights:
             texts = [parameter[2:] for parameter in parameters if parameter.startswith("q=")]
             try:
