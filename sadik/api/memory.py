@@ -1,7 +1,7 @@
-"""Finds the limit on a node's memory, measures the use, and frees caches near the limit.
+"""Determines a node's memory limit, measures its memory use, and frees caches near the limit.
 
-The measure is the memory that the system has given to the node, without mapped files. ``node/data/memory.py``
-has the effect of the limit.
+The use is the private memory that the operating system has given to the node, without mapped files.
+``node/data/memory.py`` decides what happens at the limit.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _OPENING_BYTES: Final = 32 * MIB
 _ADDRESS_RESERVE_BYTES: Final = 4 * MIB
 """A node with less free address space counts as full, whatever memory it uses."""
 _GROWTH_PER_S: Final = 1 << 30
-"""The fastest growth of a node, in bytes a second. It sets the time until the next measurement."""
+"""The assumed maximum growth of a node, in bytes per second. It sets the time until the next measurement."""
 _PAUSE_MIN_S: Final = 0.01
 _PAUSE_MAX_S: Final = 0.5
 _ALLOWED_NS: Final = 2_000_000_000
@@ -62,15 +62,15 @@ class MemoryBudget(NamedTuple):
         return min(filter(None, (self.node, self.process and self.process + others)), default=0)
 
 
-def budget_of(asked: int | None) -> MemoryBudget:
+def budget_of(requested: int | None) -> MemoryBudget:
     """The memory limits from ``--memory-max`` and the system. Raises InvalidRequest if they cannot work."""
-    if asked == 0:
+    if requested == 0:
         return MemoryBudget()
     if (used := platforms.private_bytes()) is None:
-        if asked:
+        if requested:
             raise InvalidRequest("--memory-max needs Linux with /proc, which tells the memory of a process")
         return MemoryBudget()
-    node = _limit_within(platforms.allowed_bytes(), asked)
+    node = _limit_within(platforms.allowed_bytes(), requested)
     limited = platforms.resource_limit_bytes(_THREADS)
     if limited is None:
         return MemoryBudget(node)
@@ -78,25 +78,25 @@ def budget_of(asked: int | None) -> MemoryBudget:
     return MemoryBudget(node, used + max(0, limited - _OPENING_BYTES - used) // 2)
 
 
-def _limit_within(allowed: int, asked: int | None) -> int:
+def _limit_within(allowed: int, requested: int | None) -> int:
     node = int(_DEFAULT_SHARE * allowed)
-    if asked and 0 < allowed < asked * OVERFULL_SHARE:
+    if requested and 0 < allowed < requested * OVERFULL_SHARE:
         log.warning(
             "--memory-max leaves no room within the %d MiB that the system allows: the limit is %d MiB",
             allowed // MIB,
             node // MIB,
         )
         return node
-    return asked or node
+    return requested or node
 
 
 def fit(config: NodeConfig, budget: MemoryBudget) -> NodeConfig:
     """``config`` with the cache of collections cut to the budget, unless the operator has set its size."""
     limits, bytes_max = config.limits, budget.beside(0)
-    room = max(MIB, int(_COLLECTIONS_SHARE * bytes_max))
-    if not bytes_max or limits.has_collections_bytes or limits.collections_bytes_max <= room:
+    cache_bytes = max(MIB, int(_COLLECTIONS_SHARE * bytes_max))
+    if not bytes_max or limits.has_collections_bytes or limits.collections_bytes_max <= cache_bytes:
         return config
-    return replace(config, limits=replace(limits, collections_bytes_max=room))
+    return replace(config, limits=replace(limits, collections_bytes_max=cache_bytes))
 
 
 class SharedUse:
@@ -176,7 +176,7 @@ class MemoryWatch:
         self._own_bytes = self._measure() or self._own_bytes
         own = self._own_bytes
         if self._node.config.storage.engine == "log":
-            # A table of the index is copied when it grows. A bucket that is together has only one table.
+            # A hash table of the index is copied when it grows. A single-partition bucket has only one table.
             statistics, limit = self._node.engine.statistics(), self._node.store.memory
             limit.reserved_bytes = self._order_reserve(max(statistics.large_collections.values(), default=0))
             limit.unallocated_bytes = int(statistics.details["index_growth_bytes"]) + limit.reserved_bytes
@@ -184,12 +184,13 @@ class MemoryWatch:
         others = self._shared.tell(self._node.config.process, own) if self._shared else 0
         bytes_max = self._budget.beside(others)
         if self._budget.process and (limited := platforms.resource_limit_bytes(0)) is not None:
-            # Holes in the heap, and maps under ``ulimit -v``, may have taken addresses since the start.
+            # Heap fragmentation, and memory maps under ``ulimit -v``, may have used up address space since
+            # the start.
             bytes_max = min(bytes_max, others + max(1, limited - _ADDRESS_RESERVE_BYTES))
         return own + others, bytes_max
 
     def _order_reserve(self, records: int) -> int:
-        """The memory that the order of the largest collection will take, if it is not loaded yet."""
+        """The memory to reserve for the element order of the largest collection, until it is loaded."""
         cache = self._node.collections.cache
         if ORDER_BYTES * records <= cache.bytes_max:
             # The node loads such an order even if it is overfull.
@@ -200,14 +201,17 @@ class MemoryWatch:
         return max(0, ORDER_BYTES * elements - max(cache.bytes_max, cache.orders_now()))
 
     def _free(self, wanted_bytes: int) -> bool:
-        """Drop collections from their cache, and give free pages to the system; False if that is not due."""
+        """Evict collections from their cache, and return free pages to the operating system.
+
+        Returns False, and does nothing, if the previous call was too recent.
+        """
         now_ns = self._node.clock.monotonic_ns
         if (began_ns := now_ns()) < self._freeing_ns:
             return False
         if ages := began_ns >= self._ageing_ns:
             self._ageing_ns = began_ns + _COLD_NS
         self._node.collections.cache.shed(wanted_bytes, ages=ages)
-        # The collector counts objects, so a few cycles with large values would not start it.
+        # Python's garbage collector counts objects, so a few cycles with large values would not trigger it.
         gc.collect(2 if ages and self._node.store.memory.is_full else 1)
         platforms.release_free_memory()
         self._freeing_ns = began_ns + max(_FREEING_NS, _FREEING_REST * (now_ns() - began_ns))

@@ -1,4 +1,8 @@
-"""Buckets in the overview: those that are together or need to be, conversions, and oversized keys."""
+"""Bucket findings for the overview: single-partition buckets, conversions, conflicts and oversized keys.
+
+A *finding* is a health problem, as a tuple of level, text and advice. ``troubles.py`` collects them. A
+single-partition bucket has the property ``together``.
+"""
 
 from __future__ import annotations
 
@@ -53,13 +57,13 @@ def together_of(reports: Mapping[NodeId, NodeReport]) -> list[TogetherUsage]:
     for node, report in reports.items():
         for share in report.together:
             by_bucket.setdefault(share.bucket, {})[node] = share
-    found = [
+    usages = [
         TogetherUsage(
-            max(shares.values(), key=lambda one: one.size), sorted(shares), _outgrows(shares, reports)
+            max(shares.values(), key=lambda share: share.size), sorted(shares), _outgrows(shares, reports)
         )
         for shares in by_bucket.values()
     ]
-    return sorted(found, key=lambda one: (-one.share.size, one.share.bucket))[:TOGETHER_MAX]
+    return sorted(usages, key=lambda usage: (-usage.share.size, usage.share.bucket))[:TOGETHER_MAX]
 
 
 def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, NodeReport]) -> str:
@@ -67,7 +71,7 @@ def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, Nod
         free = reports[node].disk_free_bytes
         if free is not None and share.size > free:
             return f"it is larger than the free disk space on node {node_of(node)}"
-    size, holders = max(one.size for one in shares.values()), {*map(node_of, shares)}
+    size, holders = max(share.size for share in shares.values()), {*map(node_of, shares)}
     others: dict[str, int] = {}
     for node, report in reports.items():
         if node_of(node) not in holders:
@@ -78,17 +82,17 @@ def _outgrows(shares: Mapping[NodeId, BucketShare], reports: Mapping[NodeId, Nod
 
 
 def findings(node: FullNode, together: list[TogetherUsage]) -> Findings:
-    """Level, text and advice of each finding on a bucket."""
-    for one in together:
-        if one.outgrows:
+    """Warn of single-partition buckets that are too large, and of buckets that should be single-partition."""
+    for usage in together:
+        if usage.outgrows:
             yield (
                 "warning",
-                f"Bucket {quoted(one.share.bucket)} is outgrowing its nodes: {one.outgrows}",
+                f"Bucket {quoted(usage.share.bucket)} is outgrowing its nodes: {usage.outgrows}",
                 "Adding nodes does not help a bucket with together=true. Split its keys across several "
                 "buckets, or give its nodes larger disks",
             )
     layout = node.members.state.layout
-    scattered = [one.name for one in at_risk(node.buckets) if is_scattered(one, layout)]
+    scattered = [bucket.name for bucket in at_risk(node.buckets) if is_scattered(bucket, layout)]
     for number, name in enumerate(scattered[:NAMED_MAX], 1):
         more = len(scattered) - number if number == NAMED_MAX else 0
         yield (
@@ -112,10 +116,12 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
                 f"After `sadik hints --wait --all`, run `sadik export {operand(name)}`, "
                 "import the keys that you need, and remove that bucket",
             )
-    told = {one.bucket: one for report in reports.values() for one in report.conversions}
+    reported = {
+        conversion.bucket: conversion for report in reports.values() for conversion in report.conversions
+    }
     for name, bucket in node.buckets.converted.items():
         assert bucket.conversion is not None
-        driver, progress = bucket.conversion.driver, told.get(name, ConversionProgress(name))
+        driver, progress = bucket.conversion.driver, reported.get(name, ConversionProgress(name))
         reason = progress.waits if driver in reports else f"{driver} cannot be reached"
         if reason and bucket.stops_writes:
             yield (
@@ -130,7 +136,7 @@ def conversion_findings(node: FullNode, reports: Mapping[NodeId, NodeReport]) ->
             yield (
                 "warning",
                 f"Bucket {quoted(name)} is being converted by node {driver}"
-                + f": {progress.work.percent} %{left}" * (name in told),
+                + f": {progress.work.percent} %{left}" * (name in reported),
                 "Keep all nodes up until it completes, or cancel it with "
                 f"`sadik bucket cancel {operand(name)}`",
             )
@@ -159,12 +165,12 @@ def conflict_findings(node: FullNode) -> Findings:
 def oversized_findings(reports: Mapping[NodeId, NodeReport]) -> Findings:
     """A finding for each key that a node cannot send to its other replicas."""
     for node, report in reports.items():
-        for one in report.oversized:
+        for big in report.oversized:
             yield (
                 "warning",
-                f"Key {quoted(one.key)} in bucket {quoted(one.bucket)} has {one.size / (1 << 20):.0f} MiB "
+                f"Key {quoted(big.key)} in bucket {quoted(big.bucket)} has {big.size / (1 << 20):.0f} MiB "
                 f"of siblings on node {node_of(node)}. This exceeds the message size limit, so the key "
                 "cannot be repaired or rebalanced",
                 f"Overwrite the siblings with a SET on node {node_of(node)}. To keep them, start all nodes "
-                f"with a --set-bytes-max above {one.size // 2}",
+                f"with a --set-bytes-max above {big.size // 2}",
             )

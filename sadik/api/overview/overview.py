@@ -1,7 +1,8 @@
-"""Makes the overview: each node's report, the totals, and the nodes that did not answer.
+"""Builds the cluster overview: each node's report, the totals, and the nodes that did not respond.
 
-The overview and the node's own report are cached for a second, because many people may watch the cluster at
-once.
+The node that is asked (``/v1/overview``) sends OVERVIEW to every member, and each replies with its
+``NodeReport``. The overview and the node's own report are cached for a second, because many people may watch
+the cluster at once.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class _MissingReport(msgspec.Struct, frozen=True):
 
 
 class OverviewService:
-    """Gives this node's report to others, and asks them for theirs.
+    """Serves this node's report to its peers, and gathers their reports into the overview.
 
     Attributes:
         history: The last hour of the cluster.
@@ -145,33 +146,45 @@ class OverviewService:
 
     async def document(self) -> dict[str, Any]:
         """Make a new overview from the current reports of all members."""
-        members = [one for one in self._node.administration.member_entries() if one["state"] != "left"]
-        names = [NodeId(one["node"]) for one in members]
+        members = [
+            member for member in self._node.administration.member_entries() if member["state"] != "left"
+        ]
+        names = [NodeId(member["node"]) for member in members]
         answers = dict(zip(names, await asyncio.gather(*map(self._ask, names)), strict=True))
-        found = {name: one for name, one in answers.items() if not isinstance(one, _MissingReport)}
-        reports = [one for _, one in found.values()]
+        received = {
+            name: answer for name, answer in answers.items() if not isinstance(answer, _MissingReport)
+        }
+        reports = [node_report for _, node_report in received.values()]
         state, view, limits = self._node.members.state, self._node.members.view, self._node.config.limits
         layout, copies = state.layout, max(1, view.layout.width)
-        stored = {name: one.keys for name, (_, one) in found.items() if one.keys is not None}
+        stored = {
+            name: node_report.keys
+            for name, (_, node_report) in received.items()
+            if node_report.keys is not None
+        }
         keys = keys_of(view.layout, stored)
         moves = self._node.administration.moves_of(
-            {name: found[name][1].moves if name in found else None for name in names}
+            {name: received[name][1].moves if name in received else None for name in names}
         )
         processes = [
             {
                 **member,
-                "missing": one.reason if isinstance(one, _MissingReport) else "",
-                "report": None if isinstance(one, _MissingReport) else report_document(*one),
+                "missing": answer.reason if isinstance(answer, _MissingReport) else "",
+                "report": None if isinstance(answer, _MissingReport) else report_document(*answer),
             }
-            for member, one in zip(members, answers.values(), strict=True)
+            for member, answer in zip(members, answers.values(), strict=True)
         ]
-        nodes = whole_entries(processes, {name: one for name, (_, one) in found.items()})
-        events = events_of({name: (ahead_ms, one.events) for name, (ahead_ms, one) in found.items()})
-        exact = exact_buckets(reports, layout.partitions)
-        by_name = {name: one for name, (_, one) in found.items()}
+        nodes = whole_entries(processes, {name: node_report for name, (_, node_report) in received.items()})
+        events = events_of(
+            {name: (ahead_ms, node_report.events) for name, (ahead_ms, node_report) in received.items()}
+        )
+        strong = exact_buckets(reports, layout.partitions)
+        by_name = {name: node_report for name, (_, node_report) in received.items()}
         together, links = together_of(by_name), self._node.config.slow_links
         zones = view.layout.zones
-        sites = sites_of({one["node"]: zones.get(one["node"], one["zone"]) for one in members}, by_name)
+        sites = sites_of(
+            {member["node"]: zones.get(member["node"], member["zone"]) for member in members}, by_name
+        )
         return {
             "time_ms": self._clock.wall_ms(),
             "node": node_of(self._node.identity.node_id),
@@ -184,11 +197,13 @@ class OverviewService:
                 ),
                 self._clock.wall_ms(),
                 copies,
-                exact,
+                strong,
                 [
                     *cluster_refusals(self._node, self._full_quotas()),
                     *node_refusals(by_name, limits.clock_offset_max_ms),
-                    *file_access_findings({name: one.inaccessible_files for name, one in by_name.items()}),
+                    *file_access_findings(
+                        {name: node_report.inaccessible_files for name, node_report in by_name.items()}
+                    ),
                     *probe_findings({name: report.probe_problem for name, report in by_name.items()}),
                     *findings(self._node, together),
                     *conversion_findings(self._node, by_name),
@@ -210,19 +225,23 @@ class OverviewService:
             "moves": moves,
             "nodes": nodes,
             "sites": sites,
-            "events": [{**one, "nodes": [*dict.fromkeys(map(node_of, one["nodes"]))]} for one in events],
-            "buckets": bucket_documents(self._node, {name: one.buckets for name, one in by_name.items()}),
-            "queues": queue_documents(one.queues for one in reports),
+            "events": [
+                {**event, "nodes": [*dict.fromkeys(map(node_of, event["nodes"]))]} for event in events
+            ],
+            "buckets": bucket_documents(
+                self._node, {name: node_report.buckets for name, node_report in by_name.items()}
+            ),
+            "queues": queue_documents(node_report.queues for node_report in reports),
             **({"links": msgspec.structs.asdict(read_plan(links))} if links else {}),
-            **({"exact": exact} if exact else {}),
-            **({"together": [one.document() for one in together]} if together else {}),
+            **({"exact": strong} if strong else {}),
+            **({"together": [usage.document() for usage in together]} if together else {}),
         }
 
     async def _answer(self, sender: NodeId, request: None) -> OverviewReply:
         now_ns = self._clock.monotonic_ns()
         if self._own_report is None or now_ns - self._own_report[0] >= SHARED_NS:
             inaccessible = await self._file_access.paths() if self._file_access else []
-            made = report(
+            own_report = report(
                 self._node,
                 self._sampler,
                 started_ms=self._started_ms,
@@ -233,11 +252,11 @@ class OverviewService:
                 is_terminating=now_ns < (self._terminating_until_ns or now_ns),
                 inaccessible_files=inaccessible,
             )
-            self._own_report = (now_ns, made)
+            self._own_report = (now_ns, own_report)
         return OverviewReply(self._clock.wall_ms(), self._own_report[1])
 
     async def _ask(self, node: NodeId) -> tuple[int, NodeReport] | _MissingReport:
-        """Fetch a node's report, with the lead of its clock in milliseconds."""
+        """Fetch a node's report, and estimate how many milliseconds its clock is ahead of the local one."""
         asked_ms = self._clock.wall_ms()
         try:
             answer = await self._endpoint.call(node, None)
