@@ -1,4 +1,9 @@
-"""Runs the clients of the exact bucket, and looks at the bucket's replicas."""
+"""Runs the clients of the strongly consistent bucket, and inspects the bucket's replicas.
+
+``profiles/world.py`` calls this. It reports three invariants: A2, no partition is salvaged; A3, after healing
+every key is served and every replica follows its leader; A4, the replicas hold equal records, without
+siblings or hints. A1 is linearizability (``checkers/linearizability.py``).
+"""
 
 from __future__ import annotations
 
@@ -25,13 +30,13 @@ SERVE_WITHIN_S: Final = 15.0
 """Once all nodes know of each other again, each key must be served within so many seconds."""
 SETTLE_WITHIN_S: Final = 30.0
 _FIRST_CLIENT: Final = 20
-"""The clients of the plain bucket have lower numbers."""
+"""The first client number. Clients of the eventually consistent bucket have lower numbers."""
 _POLL_S: Final = 0.1
 _WHOLE_READS: Final = {"h": "HGETALL {}", "s": "SMEMBERS {}", "l": "LRANGE {} 0 -1", "m": "LRANGE {} 0 -1"}
 
 
 class ExactBucketChecks:
-    """Runs and checks the exact bucket of a world. It does nothing if the world has none."""
+    """Runs and checks a run's strongly consistent bucket. It does nothing if the run has none."""
 
     def __init__(
         self,
@@ -108,44 +113,44 @@ class ExactBucketChecks:
             work.result()
 
     async def until_at_rest(self) -> None:
-        """Wait until all replicas follow their owners, and have the same records."""
+        """Wait until all replicas follow their leaders, and have the same records."""
         loop = self._cluster.loop
         until_s = loop.now_s + SETTLE_WITHIN_S
         while self._has_exact_bucket:
-            found = "A3", next(self._unsettled_reasons(), "")
-            if not found[1]:
-                found = "A4", next(self._differences(), "")
-            if not found[1]:
+            finding = "A3", next(self._unsettled_reasons(), "")
+            if not finding[1]:
+                finding = "A4", next(self._differences(), "")
+            if not finding[1]:
                 return
             if loop.now_s > until_s:
-                self._findings.add(*found)
+                self._findings.add(*finding)
                 return
             await asyncio.sleep(_POLL_S)
 
     def look(self) -> None:
-        """Report exact keys that were stored as in a plain bucket, and count the clients' rare states."""
+        """Report keys that were stored as hints or without their leader, and count rare states."""
         for key in self._cluster.witness.copies:
             if key.startswith(b"{"):
                 self._findings.add("A4", f"{key.decode()} was stored as a hint, or without its owner")
-        for one in self._journal.history.exact:
-            self._sometimes.see("exact outcome unknown", int(one.outcome == "unknown"))
-            if one.watched:
-                self._sometimes.see("watched key unchanged", int(one.outcome == "done"))
-                self._sometimes.see("watched key changed", int(one.reason.startswith("CHANGED")))
+        for request in self._journal.history.exact:
+            self._sometimes.see("exact outcome unknown", int(request.outcome == "unknown"))
+            if request.watched:
+                self._sometimes.see("watched key unchanged", int(request.outcome == "done"))
+                self._sometimes.see("watched key changed", int(request.reason.startswith("CHANGED")))
 
     def _buckets(self) -> dict[str, ExactBucket]:
-        found = {node.name: node.node.exact.buckets.get(EXACT) for node in self._cluster.up()}
-        return {name: bucket for name, bucket in found.items() if bucket is not None}
+        buckets = {node.name: node.node.exact.buckets.get(EXACT) for node in self._cluster.up()}
+        return {name: bucket for name, bucket in buckets.items() if bucket is not None}
 
     def _unsettled_reasons(self) -> Iterator[str]:
-        """Yield the reasons why the replicas are not yet all voters that have caught up with their owners."""
+        """Yield the reasons why some replica is not yet a voter that has caught up with its leader."""
         buckets = self._buckets()
         if len(buckets) < len(self._cluster.up()) or self._cluster.is_moving():
             yield "the layout still changes, or a node does not know the exact bucket"
             return
         for partition, wanted in enumerate(next(iter(buckets.values())).wanted):
             live = [buckets[name] for name in wanted if name in buckets]
-            terms = [place for one in live if isinstance(place := one.places()[partition], Term)]
+            terms = [role for bucket in live if isinstance(role := bucket.places()[partition], Term)]
             if len(terms) != 1:
                 yield f"partition {partition} has {len(terms)} owners among {', '.join(wanted)}"
             else:
@@ -159,30 +164,30 @@ class ExactBucketChecks:
             hard_state = bucket.hard_state
             for entry in entries_of(hard_state.store.engine):
                 if hard_state.bucket.has(entry.space):
-                    place = hard_state.partition_of(entry.digest), entry.digest
-                    held.setdefault(place, {})[name] = entry.value
+                    record_id = hard_state.partition_of(entry.digest), entry.digest
+                    held.setdefault(record_id, {})[name] = entry.value
         for (partition, digest), values in held.items():
             wanted = [name for name in next(iter(buckets.values())).wanted[partition] if name in buckets]
-            shown = f"the record {digest.hex()} of partition {partition}"
+            label = f"the record {digest.hex()} of partition {partition}"
             # A node repairs a damaged record only after a read.
             readable = {value for value in values.values() if value is not None}
             if values.keys() != {*wanted}:
-                yield f"{shown} is at {', '.join(values)}, and belongs to {', '.join(wanted)}"
+                yield f"{label} is at {', '.join(values)}, and belongs to {', '.join(wanted)}"
             elif len(readable) != 1:
-                yield f"{shown} has {len(readable)} values"
+                yield f"{label} has {len(readable)} values"
             elif len(versions.decode(readable.pop())[1]) > 1:
-                yield f"{shown} has siblings"
+                yield f"{label} has siblings"
 
 
 def _lagging_replicas(replicas: Sequence[ExactBucket], term: Term, partition: int) -> Iterator[str]:
     voters = term.cursor.voters
-    for one in replicas:
-        hard_state, shown = one.hard_state, f"{one.me} in partition {partition}"
-        if not isinstance(one.roles[partition], Term | Following):
-            yield f"{shown} has no owner"
+    for replica in replicas:
+        hard_state, label = replica.hard_state, f"{replica.me} in partition {partition}"
+        if not isinstance(replica.roles[partition], Term | Following):
+            yield f"{label} has no owner"
         elif hard_state.conditions[partition] != SOUND:
-            yield f"{shown} is {CONDITIONS[hard_state.conditions[partition]]}"
-        elif len(voters) != 1 or (one.me, hard_state.incarnation) not in voters[0]:
-            yield f"{shown} is not among the voters, or these change"
+            yield f"{label} is {CONDITIONS[hard_state.conditions[partition]]}"
+        elif len(voters) != 1 or (replica.me, hard_state.incarnation) not in voters[0]:
+            yield f"{label} is not among the voters, or these change"
         elif hard_state.cursors[partition].position != term.cursor.position:
-            yield f"{shown} is behind its owner"
+            yield f"{label} is behind its owner"
