@@ -1,7 +1,11 @@
 """Eviction under a ``volatile`` policy: a conditional delete at each key's coordinator.
 
-Any replica may nominate a key, but its copy may lack a PERSIST, a later expiry or an increment. The
-coordinator therefore reads a quorum, and then checks and deletes the key in one step between its updates.
+Such a policy may evict only keys with a TTL. Any replica may nominate a key for eviction, but its copy may
+lack a PERSIST, a later expiry or an increment. The coordinator therefore reads a quorum, and then checks and
+deletes the key atomically with respect to its other updates.
+
+``EvictionProtocol`` (``replicas.py``) calls this module when a nomination arrives, and replicates the
+resulting tombstones.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ _READS_MAX: Final = 3
 async def confirmed_tombstones(
     core: Node, replication: Replication, bucket: Bucket, keys: Sequence[bytes]
 ) -> list[Item]:
-    """Return tombstones for the keys that this node coordinates, and that a quorum shows to be evictable.
+    """Return tombstones for the keys that this node coordinates and a quorum read shows evictable.
 
     The caller must store them before it yields to the event loop.
     """
@@ -60,7 +64,7 @@ async def confirmed_tombstones(
 
 
 def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item]) -> bool:
-    """Whether a node was demoted, and another one may have updated some keys since it read them."""
+    """Whether ``node`` was demoted, so another coordinator may have updated one of these keys."""
     return node in core.batches.routes.of(bucket).choice.passed_over and any(
         core.routing.route(bucket.name, name[len(bucket.prefix) + 2 :], single=True) != node
         for _, name, _ in items
@@ -68,16 +72,17 @@ def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item
 
 
 def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
-    """A majority of the primaries; more if W is lower than that, as far as nodes are up."""
+    """Return the read quorum: a majority of the primaries, or N - W + 1 if as many nodes are up."""
     n = core.routing.effective_n(bucket.name)
-    spared = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
-    count = max(n // 2 + 1, n - spared)
+    skippable = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
+    count = max(n // 2 + 1, n - skippable)
     return RequestOptions(r=count, pr=count)
 
 
 def _evictable(
     core: Node, replication: Replication, transaction: Transaction, keys: Sequence[bytes]
 ) -> list[Record]:
+    """Return the records of the keys that this node coordinates, and that have no value without TTL."""
     bucket, records = transaction.bucket, []
     for key in keys:
         with suppress(Unread, SadikError):
@@ -86,7 +91,8 @@ def _evictable(
             record = transaction.key(key)
             if not (record.stored and is_volatile(record.stored, record.floor, record.now_ms)):
                 continue
-            # Elements without a live key may be waiting for their head. Garbage collection decides on them.
+            # The elements of a key without a value may have arrived before the collection's head record.
+            # Leave them to garbage collection.
             if has_value(record.view) or not core.store.may_have_elements(bucket, record.name):
                 transaction.learn_stamps(record)
                 records.append(record)
@@ -94,6 +100,10 @@ def _evictable(
 
 
 def _delete(record: Record, now: int) -> Item:
-    """Only a collection needs a current timestamp. Other tombstones lose to any concurrent write."""
-    least = now if record.kind else 0
-    return record.digest, record.name, tombstone_of(record.stored, least, record.floor, record.now_ms)
+    """Return the tombstone for a record.
+
+    Only the tombstone of a collection needs a current timestamp. Others get the lowest one possible, so that
+    they lose to any concurrent write.
+    """
+    timestamp_min = now if record.kind else 0
+    return record.digest, record.name, tombstone_of(record.stored, timestamp_min, record.floor, record.now_ms)

@@ -1,8 +1,24 @@
-"""Keeps each cache within its limit of bytes.
+"""The eviction loop, which keeps each cache bucket within its limit of bytes.
 
-A node's *share* of the limit follows from the partitions that it holds. A node above its share chooses cold
-keys (``clock_hand.py``), and evicts them on all replicas (``replicas.py``). Writes wake the evictor, and wait
-if it falls behind. A node without caches runs nothing of this.
+Each node enforces its own *share* of the limit, which is proportional to the partitions that it holds, so no
+node waits for a cluster-wide total. Writes wake the ``Evictor``, a background worker. For each cache above
+its share, a step of the worker does the following:
+
+1. It chooses cold keys (``clock_hand.py``), using the access times in ``recency.py``.
+
+2. It deletes them on all replicas with tombstones ("bury", ``replicas.py``). Under a ``volatile`` policy it
+   instead nominates them to their coordinators, which check that they still have a TTL (``conditional.py``).
+
+3. It has all nodes confirm the tombstones ("settle"), and then purges them ("forget").
+
+If eviction falls behind, the writes of clients are paused (backpressure; the bucket is "braked").
+
+A replica cannot just drop a key, because repair would bring the key back. And a tombstone cannot be purged
+while a replica is down, so tombstones then accumulate. Once they take ``_EXCLUDE_AT`` of a cache, the cache
+purges them without the missing node if it can (``exclusion.py``). While such a purge is being prepared,
+eviction stops and writes are throttled. As a last resort, at ``_EMPTY_AT``, an ``allkeys`` cache is flushed.
+
+A node without caches runs none of this. Design: ``docs/inside/decisions``, decision 24.
 """
 
 from __future__ import annotations
@@ -38,35 +54,35 @@ log = logging.getLogger("sadik.caches")
 _OVERSHOOT: Final = 0.004
 """A node evicts this much more than it must, so that not every write causes an eviction."""
 _SETTLE_AT: Final = 0.01
-"""Tombstones of this size are settled at once. Fewer wait for the next full second."""
+"""Tombstones of this total size are settled at once. Smaller amounts wait for the next second."""
 _OUTAGE_EXCESS: Final = 0.05
 """The excess that a cache may have while a replica is down, so that a short outage evicts nothing."""
 _PAUSE_AT: Final = 0.08
-"""The excess at which the writes of clients wait."""
+"""The excess over the share at which the writes of clients are paused."""
 _HEADROOM: Final = 0.08
-"""A node keeps this much free for a while after writes had to wait, because more of them will come."""
+"""A node keeps this much free for a while after writes were paused, because more will come."""
 _EXCLUDE_AT: Final = 0.1
-"""A cache goes on without a node that is away when tombstones take this much. That costs a refill."""
+"""An unreachable node is excluded once tombstones take this much. It then needs a refill."""
 _THROTTLED_STEP: Final = 0.01
 """While eviction waits for a purge of tombstones, writes may add this much between two pauses."""
 _THROTTLED_GROWTH: Final = 0.2
 """Eviction stops waiting for the purge, which may never succeed, once the cache has grown by this much."""
 _EMPTY_AT: Final = 0.5
-"""A cache is emptied when tombstones that must stay take this much."""
+"""A cache is flushed when tombstones that cannot be purged take this much."""
 
-# These constants are fractions of a node's limit of memory.
+# These constants are fractions of a node's memory limit.
 _GROW_BELOW: Final = 0.75
 _HOLD_AT: Final = 0.8
 """Caches stop growing here, because the index keeps an evicted key until compaction."""
 _SHRINK_AT: Final = 0.92
 _SECOND_FACTOR: Final = 1.05
-"""By this factor a cache shrinks in a second."""
+"""Above ``_SHRINK_AT``, the size of a cache is divided by this factor every second."""
 
 _OVERSHOOT_BYTES_MAX: Final = 1 << 18
 _ROOM_BYTES_MIN: Final = 1 << 20
 _PAUSE_BYTES_MIN: Final = 1 << 14
 _PAUSE_NS: Final = 2_000_000_000
-"""Writes wait this long at most, because a node may have fallen silent."""
+"""Writes are paused for at most this long, because eviction may be waiting for a node that hangs."""
 _HEADROOM_NS: Final = 5_000_000_000
 _STEP_NS: Final = 5_000_000
 _STEP_PAGES: Final = 16
@@ -82,17 +98,21 @@ class _CacheState:
     """The state of eviction for one cache on this node.
 
     Attributes:
-        basis: The facts that ``part`` and ``helpers`` were computed from.
-        part: The part of the keys that this node holds.
-        helpers: About how many replicas evict the same keys; 0 if too few nodes are up for a write.
+        basis: The inputs from which ``part``, ``helpers`` and ``share`` were last computed.
+        part: The fraction of the bucket's partitions that this node holds.
+        helpers: About how many replicas, including this one, evict the same keys. It is 0 if too few nodes
+            are up for a write, and then this node evicts nothing.
         share: This node's part of the limit, in bytes.
-        room: The bytes for which the node has memory.
-        excludes: The cache goes on without a node that is away.
-        throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it does
-            not wait. Writes are slowed meanwhile.
-        has_given_up: That wait has ended without a purge, and does not begin again before one succeeds.
-        written: The operations in batches with writes since the latest step.
-        ceiling: Writes wait above this many bytes. It follows a cache down whose limit was lowered.
+        ceiling: Writes are paused while the cache has more bytes than this. After the limit was lowered, the
+            ceiling follows the shrinking cache down.
+        paused_ns: When the current pause of writes began.
+        pressed_until_ns: Until this time, the node evicts an extra ``_HEADROOM``.
+        written: The number of operations in batches with writes since the latest step.
+        room: An upper bound on ``share``, in bytes, while the node is short of memory.
+        excludes: The cache purges its tombstones without one unreachable node.
+        throttled_at: The cache's bytes when eviction began to wait for a purge of tombstones; 0 if it is not
+            waiting. Writes are throttled meanwhile.
+        has_given_up: That wait has ended without a purge. There is no new wait before a purge succeeds.
         nominated, nominated_bytes: The digests and size of the keys whose coordinators have yet to decide.
         is_flushing: A flush is in flight, or has just failed.
     """
@@ -142,7 +162,7 @@ class Evictor(BackgroundWorker):
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._recency = Recency()
         self._caches: dict[bytes, _CacheState] = {}
-        # The caches that a step looks at. Once a second these are all of them.
+        # The caches that the next step examines. Once per second, all caches are added again.
         self._active: dict[bytes, _CacheState] = {}
         self._has_changed = True
         self._key_count = 0
@@ -178,6 +198,7 @@ class Evictor(BackgroundWorker):
         self._wake.set()
 
     def _on_use(self, bucket: Bucket, digests: Buffer, writes: bool, is_merged: bool) -> None:
+        """Record an access to some keys of a cache. A write also wakes the worker."""
         if not self._store.changes.is_evicting:
             self._recency.note(digests)
         if not is_merged:
@@ -190,9 +211,10 @@ class Evictor(BackgroundWorker):
                 if not bucket.is_braked:
                     self._brake(cache)
 
-    def _on_buried(self, node: NodeId, order: Bury) -> None:
-        if node > self._core.id and (cache := self._caches.get(order.bucket)) is not None:
-            cache.hand.give_way(digest for digest, _, _ in order.items if digest not in cache.nominated)
+    def _on_buried(self, node: NodeId, request: Bury) -> None:
+        """Move the clock hand away from another node's. Only the node with the smaller id jumps."""
+        if node > self._core.id and (cache := self._caches.get(request.bucket)) is not None:
+            cache.hand.give_way(digest for digest, _, _ in request.items if digest not in cache.nominated)
 
     async def _run(self) -> None:
         while self._buckets.caches or self._caches or self._tombstones.leaving:
@@ -209,10 +231,11 @@ class Evictor(BackgroundWorker):
         return super()._on_error(error)
 
     async def _step(self) -> None:
+        """Evict from each active cache, and start a settle round in the background if one is due."""
         replicas, engine = self._replicas, self._store.engine
-        # All nodes settle at the full second, so they share the work of it.
-        before, self._second = self._second, self._clock.wall_ms() // 1000
-        if (is_due := before != self._second) or self._has_changed:
+        # All nodes settle at the start of a wall-clock second, so their rounds share the work.
+        previous_second, self._second = self._second, self._clock.wall_ms() // 1000
+        if (is_due := previous_second != self._second) or self._has_changed:
             self._follow_buckets()
         for cache in self._active.values():
             counted, cache.key_count = cache.key_count, engine.count(cache.bucket.space)
@@ -239,14 +262,15 @@ class Evictor(BackgroundWorker):
                 del self._active[name]
         if self._settling is not None and not self._settling.done():
             return
-        tries_again = is_due and replicas.has_failed
-        if tries_again and not replicas.are_all_replicas_up:
-            tries_again = any(cache.excludes for cache in self._caches.values())
-        if tries_again or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
+        should_retry = is_due and replicas.has_failed
+        if should_retry and not replicas.are_all_replicas_up:
+            should_retry = any(cache.excludes for cache in self._caches.values())
+        if should_retry or ((is_due or is_urgent or replicas.is_busy) and replicas.has_buried):
             self._settling = asyncio.get_running_loop().create_task(replicas.settle(), name="settling")
             self._settling.add_done_callback(lambda task: self._wake.set())
 
     def _follow_buckets(self) -> None:
+        """Add and remove states to match the current cache buckets, and mark all of them active."""
         buckets = self._buckets.caches
         for name in sorted(self._caches.keys() ^ buckets.keys()):
             if name in buckets:
@@ -257,17 +281,17 @@ class Evictor(BackgroundWorker):
                 self._pauses.brake(self._caches.pop(name).bucket, is_on=False)
         self._active, self._has_changed = dict(self._caches), False
         self._recency.keeps_frequent = any(
-            policy_of(one.properties).endswith("lfu") for one in buckets.values()
+            policy_of(bucket.properties).endswith("lfu") for bucket in buckets.values()
         )
 
     def _needs_eviction(self, cache: _CacheState) -> bool:
-        """False for a cache in which nothing happens until its next write."""
+        """Whether a cache must stay active. Otherwise there is nothing to do until its next write."""
         is_pressed = self._clock.monotonic_ns() < cache.pressed_until_ns
         is_settling = self._tombstones.leaving_bytes[cache.bucket.name] > 0
         return is_pressed or is_settling or self._replicas.bytes_of(cache.bucket) > cache.share
 
     def _fit_memory(self, cache: _CacheState, *, is_due: bool) -> None:
-        """Stop the growth of a cache before the node's memory is full."""
+        """Cap a cache before the node's memory is full, and shrink it if memory stays short."""
         memory, stored = self._store.memory, self._replicas.bytes_of(cache.bucket)
         used = memory.used_bytes / (memory.bytes_max or math.inf)
         if used >= _HOLD_AT and cache.room == math.inf:
@@ -279,17 +303,17 @@ class Evictor(BackgroundWorker):
 
     def _compute_share(self, cache: _CacheState) -> None:
         """Compute this node's share of a cache."""
-        view, bucket, is_over = self._core.batches.view, cache.bucket, self._core.moves.is_over()
+        view, bucket, is_rebalanced = self._core.batches.view, cache.bucket, self._core.moves.is_over()
         properties = bucket.properties
-        if cache.basis == (basis := (view.number, properties, is_over, bucket.floor, cache.room)):
+        if cache.basis == (basis := (view.number, properties, is_rebalanced, bucket.floor, cache.room)):
             return
         targets = view.targets(properties.n, bucket.name)
         held = ((targets.also or targets).primaries == view.me).any(1) | (targets.primaries == view.me).any(1)
         if isinstance(properties.partition, int):
             held = held[[properties.partition % len(held)]]
-        # A former replica keeps its keys until the move is over.
-        cache.part = max(float(held.mean()), 0.0 if is_over else cache.part)
-        # A node that is cut off would evict keys that are hot on the other side.
+        # A former replica keeps its keys until rebalancing is complete.
+        cache.part = max(float(held.mean()), 0.0 if is_rebalanced else cache.part)
+        # A node on the minority side of a network partition would evict keys that are hot on the other side.
         takes_writes = held.any() and sum(view.up) >= quorum_sizes_of(properties, None, targets.n).write
         cache.helpers = min(targets.n, sum(view.up)) if takes_writes else 0
         share = min(cache.room, cache.part * properties.bytes_max if properties.bytes_max else math.inf)
@@ -302,7 +326,7 @@ class Evictor(BackgroundWorker):
         return self._replicas.are_all_replicas_up or cache.excludes
 
     def _check_throttle(self, cache: _CacheState) -> None:
-        """End the wait for a purge once one has succeeded, is impossible, or takes too long."""
+        """Stop waiting for a purge once one has succeeded, is impossible, or takes too long."""
         has_failed = self._replicas.has_failed
         cache.has_given_up &= has_failed
         if not cache.throttled_at:
@@ -316,25 +340,25 @@ class Evictor(BackgroundWorker):
         """Evict this node's part of a cache's excess, or as much as a step has time for."""
         replicas, tombstones, bucket = self._replicas, self._tombstones, cache.bucket
         excess = replicas.bytes_of(bucket) - tombstones.leaving_bytes[bucket.name] - cache.share
-        # The other replicas have nominated about as much.
+        # Assume that each of the other replicas has nominated about as much as this node.
         excess -= cache.nominated_bytes * cache.helpers
-        room = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
+        headroom = _HEADROOM * cache.share if self._clock.monotonic_ns() < cache.pressed_until_ns else 0
         properties, is_volatile = bucket.properties, keeps_some_keys(bucket.properties)
-        if cache.share == math.inf or cache.throttled_at or excess + room <= 0:
+        if cache.share == math.inf or cache.throttled_at or excess + headroom <= 0:
             return
-        forgets = self._may_purge(cache) and not replicas.has_failed
-        excess += room if forgets else -_OUTAGE_EXCESS * cache.share
+        can_purge = self._may_purge(cache) and not replicas.has_failed
+        excess += headroom if can_purge else -_OUTAGE_EXCESS * cache.share
         if excess <= 0:
             return
-        wanted, ahead = (
+        wanted_bytes, overshoot = (
             math.ceil(excess / cache.helpers),
             int(min(_OVERSHOOT * cache.share, _OVERSHOOT_BYTES_MAX)),
         )
         until_ns = self._clock.monotonic_ns() + _STEP_NS
         for _ in range(_STEP_PAGES):
-            # However long it takes, a step keeps up with the writes before it.
+            # A step may exceed its time until it has evicted as many records as were written before it.
             if (
-                wanted <= 0
+                wanted_bytes <= 0
                 or replicas.is_busy
                 or len(self._tasks) >= _TASKS_MAX
                 or bucket.properties is not properties
@@ -342,23 +366,24 @@ class Evictor(BackgroundWorker):
             ):
                 return
             choice = cache.hand.choose(
-                wanted + ahead,
+                wanted_bytes + overshoot,
                 tombstones.leaving,
                 cache.nominated,
                 self._clock.wall_ms(),
-                takes_tombstones=forgets,
+                takes_tombstones=can_purge,
             )
             dead_bytes = cache.hand.dead_share * self._store.engine.count_bytes(bucket.space)
-            if not forgets and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
+            if not can_purge and dead_bytes > _EXCLUDE_AT * replicas.bytes_of(bucket):
                 if not cache.excludes and replicas.can_exclude(bucket):
                     cache.excludes, replicas.has_failed = True, False
                     return
                 if self._may_purge(cache) and not (is_volatile or cache.has_given_up):
-                    # The nodes must first compare their data or deliver hints, which writes can outrun.
+                    # Before a purge, the nodes must run anti-entropy or deliver hints. Meanwhile, a burst of
+                    # writes could turn the whole cache into tombstones.
                     cache.throttled_at = replicas.bytes_of(bucket)
                     return
-            is_clogged = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
-            if is_clogged and not (forgets or is_volatile or cache.is_flushing):
+            is_full_of_tombstones = dead_bytes > _EMPTY_AT * replicas.bytes_of(bucket)
+            if is_full_of_tombstones and not (can_purge or is_volatile or cache.is_flushing):
                 cache.is_flushing = True
                 self._spawn(self._flush(cache))
                 return
@@ -368,8 +393,8 @@ class Evictor(BackgroundWorker):
             if is_volatile:
                 self._nominate(cache, choice)
             else:
-                await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=forgets)
-            wanted -= choice.size
+                await replicas.bury(bucket, tombstones.make(bucket, choice), forgets=can_purge)
+            wanted_bytes -= choice.size
             cache.written -= choice.records
 
     def _nominate(self, cache: _CacheState, choice: EvictionChoice) -> None:
@@ -386,7 +411,7 @@ class Evictor(BackgroundWorker):
                 await self._replicas.nominate(node, bucket, tuple(keys.values()))
                 self._wake.set()
             except SadikError:
-                # Other keys may go meanwhile. The next write or the next second brings another attempt.
+                # Let other keys be evicted meanwhile. The next write or the next second causes a retry.
                 cache.nominated_bytes, size = cache.nominated_bytes - size, 0
                 await asyncio.sleep(_REFUSED_S)
             finally:
@@ -400,7 +425,7 @@ class Evictor(BackgroundWorker):
             self._spawn(ask(node, keys, size))
 
     async def _flush(self, cache: _CacheState) -> None:
-        """Flush a cache as FLUSHDB does, with a quorum. Its floor then replaces all tombstones."""
+        """Flush a cache with a quorum, like FLUSHDB. The flush timestamp replaces all tombstones."""
         bucket = cache.bucket
         keys = self._store.engine.count(bucket.space)
         try:
@@ -417,7 +442,7 @@ class Evictor(BackgroundWorker):
             cache.is_flushing = False
 
     def _brake(self, cache: _CacheState) -> None:
-        """Let the writes of clients wait while a cache is far above its share."""
+        """Pause the writes of clients while a cache is far above its share, and resume them afterwards."""
         bucket, now_ns = cache.bucket, self._clock.monotonic_ns()
         stored, margin = self._replicas.bytes_of(bucket), max(_PAUSE_AT * cache.share, _PAUSE_BYTES_MIN)
         if cache.throttled_at:

@@ -1,9 +1,14 @@
-"""Lets caches forget their tombstones while one node is away.
+"""Exclusion: lets caches purge their tombstones while one node is unreachable.
 
-That node has values whose tombstones it will never get. So the others *exclude* it: they record its name, and
-tell it before anything else when it returns. It then drops its copy of these caches, and is refilled like a
-node with a new disk. Only one node is excluded at a time, and the others first run anti-entropy. So each
+The unreachable node holds values whose tombstones it will never receive, so it could resurrect them. The
+other nodes therefore *exclude* it: they persist its name and the affected caches, and send it this record
+before anything else when it reconnects. It then drops its copy of these caches, and is refilled like a node
+with a new disk.
+
+Only one node is excluded at a time, and the other nodes first run anti-entropy with each other. So each
 acknowledged write keeps two copies.
+
+``EvictionProtocol`` (``replicas.py``) sends the messages, and calls this module.
 """
 
 from __future__ import annotations
@@ -29,38 +34,48 @@ _NOBODY: Final = Exclusion(NodeId(""), 0, ())
 
 
 class Exclusions:
-    """The latest exclusion that this node knows."""
+    """Checks, persists and applies exclusions.
+
+    Attributes:
+        latest: The latest exclusion that this node knows. Its ``node`` is empty if none is in force.
+    """
 
     def __init__(self, core: Node) -> None:
         self.latest = _NOBODY
         self._peers = core.peers
         self._core, self._engine = core, core.store.engine
-        # The view of the latest check, and the last round of anti-entropy that began before it.
+        # The view number at the latest ``check``, and the last anti-entropy round that began before that view
+        # was first checked.
         self._checked_view, self._earlier_round = -1, 0
         if stored := dict(self._engine.system_items()).get(_RECORD):
             with reading("the exclusion of a node from caches"):
                 self.latest = msgspec.msgpack.decode(stored, type=Exclusion)
 
     def absent(self) -> NodeId:
-        """The one node of which all processes are down while all others are up; otherwise empty."""
+        """Return the only node that is down, with all its processes; empty if there is no such node."""
         view = self._core.batches.view
         down = {*map(node_of, view.down)}
-        # A new link counts at once, because the node hears of an exclusion only when its link comes up.
+        # A new connection counts at once, because a node is told of its exclusion only when it connects.
         up = {node_of(name) for name in view.nodes if name == self._peers.node or self._peers.is_up(name)}
         return down.pop() if len(down) == 1 and down.isdisjoint(up) else NodeId("")
 
     def allows(self, bucket: Bucket) -> bool:
-        """Whether a cache can do without one replica's copy."""
+        """Whether a cache can afford to lose one replica's copy: N > 2, W > 1 and an ``allkeys`` policy."""
         n = self._core.routing.effective_n(bucket.name)
         has_two = n > 2 and quorum_sizes_of(bucket.properties, None, n).write > 1
         return has_two and not keeps_some_keys(bucket.properties)
 
     def check(self, exclusion: Exclusion) -> None:
-        """Raise ``Unavailable`` unless this node misses just that node, and is in sync with the others."""
+        """Consent to an exclusion, or raise ``Unavailable``.
+
+        This node consents if the named node is the only one that it cannot reach, it has no hints for other
+        nodes, and it has run anti-entropy with the live nodes in the current view. If that round is missing,
+        this call starts one.
+        """
         core = self._core
         if self.absent() != exclusion.node or not core.exchange.is_complete:
             raise Unavailable(f"node {core.id} cannot do without node {exclusion.node}")
-        if any(node_of(owner) != exclusion.node for owner in core.hints.waiting):
+        if any(node_of(target) != exclusion.node for target in core.hints.waiting):
             raise Unavailable(f"node {core.id} has hints to deliver")
         exchange, number = core.exchange, core.batches.view.number
         if number != self._checked_view:
@@ -79,16 +94,16 @@ class Exclusions:
         return self._store(exclusion)
 
     def end(self, stamp: int) -> None:
-        """All nodes have settled at this stamp, so the excluded one has dropped its copies."""
+        """End the exclusion if a later round has settled on all nodes, including the excluded one."""
         if self.latest.node and stamp > self.latest.stamp:
             self._store(Exclusion(NodeId(""), stamp, ()))
 
     def is_news(self, exclusion: Exclusion) -> bool:
-        """Whether an exclusion names this node, which has not acted on it yet."""
+        """Whether an exclusion names this node, and this node has not applied it yet."""
         return exclusion.node == node_of(self._core.id) and exclusion.stamp > self.latest.stamp
 
     def take(self, exclusion: Exclusion) -> None:
-        """Drop this node's copies. Raises ``StorageError``."""
+        """Apply an exclusion of this node by dropping its copies. Raises ``StorageError``."""
         self.drop_copies(list(exclusion.buckets))
         self._store(Exclusion(NodeId(""), exclusion.stamp, ()))
         log.warning("the other nodes have evicted keys without this node, so its caches are refilled")
@@ -99,7 +114,7 @@ class Exclusions:
         return ticket
 
     def drop_copies(self, names: list[bytes]) -> None:
-        """Drop this node's records and hints of some buckets, and have the other replicas refill them."""
+        """Drop this node's records and hints of some buckets, so that the other replicas refill them."""
         core = self._core
         if not (names := [name for name in names if not core.buckets.get(name).is_exact]):
             return
@@ -112,7 +127,7 @@ class Exclusions:
             core.hint_sync.sync_now()
             for name in names:
                 core.buckets.truncate(name, 0)
-            # A power cut would turn a lost entry into a flush on all nodes.
+            # Sync now: after a power cut, a lost entry would turn this drop into a flush on all nodes.
             core.sync.sync_now()
         except SadikError as error:
             core.members.on_fault(f"the outdated copy of a cache cannot be dropped: {error}")

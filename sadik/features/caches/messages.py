@@ -1,4 +1,7 @@
-"""The messages of eviction. The reply to each request is empty."""
+"""The messages of the eviction protocol, which ``replicas.py`` describes.
+
+An ``EvictRequest`` has an empty reply, or an error. A ``Notice`` has no reply.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,12 @@ from sadik.storage.engine import DIGEST_BYTES
 class Bury(Packed, frozen=True, tag=0):
     """Tells a replica to merge the tombstones of some keys, and to remove their elements.
 
+    With ``nominated``, the message has no tombstones and asks a coordinator for a conditional eviction
+    instead.
+
     Attributes:
-        lot: The sender's number for these tombstones; 0 if no ``Forget`` will follow.
+        lot: The sender's id for this group of tombstones; 0 if no ``Forget`` will follow.
+        items: The digest, the record name and the tombstone of each key.
         nominated: Keys that the receiver coordinates, and should evict if they still have a TTL.
     """
 
@@ -30,7 +37,10 @@ class Bury(Packed, frozen=True, tag=0):
 
 
 class Exclusion(Packed, frozen=True, tag=6):
-    """Some caches forget their tombstones without a node, as of a stamp. As an order it asks for consent."""
+    """States that the caches ``buckets`` purge their tombstones without ``node``, as of ``stamp``.
+
+    Sent alone as a request, it asks the receiver to consent (``exclusion.py``).
+    """
 
     node: NodeId
     stamp: Unsigned
@@ -38,7 +48,13 @@ class Exclusion(Packed, frozen=True, tag=6):
 
 
 class Settle(Packed, frozen=True, tag=1):
-    """Asks a node to reply once its writes are on disk, and its messages have arrived."""
+    """Asks a node to reply once its writes are on disk, and the messages that it sent have arrived.
+
+    Attributes:
+        layout: Identifies the sender's layout. A receiver with another layout refuses.
+        stamp: The timestamp of this round, which the receiver persists.
+        exclusion: The unreachable node that the round leaves out, if any.
+    """
 
     layout: Unsigned
     stamp: Unsigned
@@ -46,10 +62,11 @@ class Settle(Packed, frozen=True, tag=1):
 
 
 class Forget(Packed, frozen=True, tag=3):
-    """Tells a replica to remove the tombstones of some lots (``EvictionTombstones``).
+    """Tells a replica to purge some lots, or groups, of tombstones (``EvictionTombstones``).
 
     Attributes:
-        stamp: That of the ``Settle`` which all nodes have answered. With 0 the tombstones stay.
+        stamp: The timestamp of the ``Settle`` that all nodes have answered. If it is 0, the round has failed,
+            and the receiver keeps the tombstones and stops tracking the lots.
     """
 
     lots: list[Unsigned]
@@ -67,12 +84,16 @@ class Used(Packed, frozen=True, tag=4):
 
 
 class Past(Packed, frozen=True, tag=5):
-    """The flushes and evictions that a node may have missed. It precedes any answer to a read.
+    """Tells a node about the flushes and evictions that it may have missed.
+
+    It is sent when a connection comes up, so it precedes any answer to a read.
 
     Attributes:
-        facts: ``BucketRegistry.export`` of the caches, with their floors.
-        stamp: That of the latest ``Forget``.
-        complete: Nodes that have settled that stamp and have lost no data of caches. Version 0.4.0 omits it.
+        facts: The metadata of the caches (``BucketRegistry.export``), including their flush timestamps.
+        stamp: The timestamp of the latest ``Forget``.
+        exclusion: The exclusion that is in force, if any.
+        complete: Nodes that have settled that timestamp and have lost no data of caches. Version 0.4.0 omits
+            it.
     """
 
     facts: bytes

@@ -1,7 +1,11 @@
-"""The recency of the keys of caches, for an approximate LRU or LFU order.
+"""Access times and counts of the keys of caches, for an approximate LRU or LFU order.
 
-The order is in memory only, so a read writes nothing. It is a set-associative table: a key belongs to one
-set of a few slots, and takes the slot that was used longest ago. A key that the table lacks is cold.
+``evictor.py`` records accesses, and ``clock_hand.py`` ranks keys by them. The table is in memory only, so a
+read writes nothing to disk. Like a CPU cache it is set-associative: a key's digest selects a set of ``_WAYS``
+slots, and a new key replaces the least recently used one of its set. A key that is not in the table counts as
+cold.
+
+Time is logical. Accesses are buffered, and each *tick* enters the buffered ones into the table.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ _WAYS: Final = 8
 _KEYS_PER_SET_MAX: Final = 5
 _SETS_MIN: Final = 1024
 _TAG_BITS: Final = 24
-"""A slot has the tick of a use, and below it this many bits of the key's digest."""
+"""A slot holds the tick of the last access, and in its low bits a tag of this many digest bits."""
 _TAG: Final = (1 << _TAG_BITS) - 1
 _COUNT_MAX: Final = 255
 _HALVED_AFTER: Final = 8
@@ -31,14 +35,15 @@ _NOTED_MAX: Final = 4096
 
 
 class Recency:
-    """A table of each key's last use, with 15 to 29 bytes a key. An element counts as its key."""
+    """A table of each key's last access, in 15 to 29 bytes per key. An element counts as its key."""
 
     def __init__(self) -> None:
         self._slots: _Numbers = np.zeros((_SETS_MIN, _WAYS), np.int64)
         self._noted = bytearray()
         self._noted_max = 0
         self._tick = 0
-        # The uses of each slot's key. They are halved now and then, so that old ones count less.
+        # The access count of each slot's key. Counts are halved periodically, so that old accesses count
+        # less.
         self._counts, self._counted = np.zeros((_SETS_MIN, _WAYS), np.uint8), 0
         self.keeps_frequent = False
         self.fit(0)
@@ -53,11 +58,11 @@ class Recency:
         while keys > _KEYS_PER_SET_MAX * len(self._slots):
             self._slots = np.concatenate((self._slots, self._slots))
             self._counts = np.concatenate((self._counts, self._counts))
-        # The uses of one tick have no order, so they must be few beside the keys.
+        # Accesses within one tick are unordered, so a tick must cover only a small part of all keys.
         self._noted_max = DIGEST_BYTES * min(max(keys // 16, 64), _NOTED_MAX)
 
     def note(self, digests: Buffer) -> None:
-        """Note a use of some keys. The table takes many uses at once."""
+        """Buffer an access to some keys. The table is updated in bulk, by ``tick``."""
         self._noted += memoryview(digests)
         if len(self._noted) >= self._noted_max:
             self.tick()
@@ -74,29 +79,29 @@ class Recency:
             self._counts >>= np.uint8(1)
             self._counted = 0
         for _ in range(_WAYS):
-            found, entered = self._slots[sets], tags | self._tick << _TAG_BITS
-            is_own = found & _TAG == tags[:, None]
+            slots, new_slots = self._slots[sets], tags | self._tick << _TAG_BITS
+            is_match = slots & _TAG == tags[:, None]
             if self.keeps_frequent:
-                found += self._counts[sets].astype(np.int64) * (_FREQUENT_TICKS << _TAG_BITS)
-            found[is_own] = -1
-            ways = found.argmin(axis=1)
-            counts = np.where(found.min(axis=1) < 0, self._counts[sets, ways], 0)
+                slots += self._counts[sets].astype(np.int64) * (_FREQUENT_TICKS << _TAG_BITS)
+            slots[is_match] = -1
+            ways = slots.argmin(axis=1)
+            counts = np.where(slots.min(axis=1) < 0, self._counts[sets, ways], 0)
             self._slots[sets, ways], self._counts[sets, ways] = (
-                entered,
+                new_slots,
                 np.minimum(counts, _COUNT_MAX - 1) + 1,
             )
             # Two keys of one set may have chosen the same slot.
-            lost = self._slots[sets, ways] != entered
-            if not lost.any():
+            collided = self._slots[sets, ways] != new_slots
+            if not collided.any():
                 return
-            sets, tags = sets[lost], tags[lost]
+            sets, tags = sets[collided], tags[collided]
 
     def ticks(self, digests: bytes) -> _Numbers:
         """The tick of each key's latest use; 0 if none is known."""
         self.tick()
         sets, tags = self._places(digests)
-        found = self._slots[sets]
-        ticks: _Numbers = (found * (found & _TAG == tags[:, None])).max(axis=1) >> _TAG_BITS
+        slots = self._slots[sets]
+        ticks: _Numbers = (slots * (slots & _TAG == tags[:, None])).max(axis=1) >> _TAG_BITS
         return ticks
 
     def counts(self, digests: bytes) -> _Numbers:
@@ -106,6 +111,7 @@ class Recency:
         return counts
 
     def _places(self, digests: bytes) -> tuple[_Numbers, _Numbers]:
+        """Return the set index and the tag of each digest."""
         # Bytes 2 to 7 are the same for a key and its elements, and do not depend on its placement.
         bits = np.frombuffer(digests, ">i8")[::2].astype(np.int64)
         return bits & (len(self._slots) - 1), bits >> _TAG_BITS & _TAG

@@ -1,11 +1,24 @@
-"""Evicts keys on all of their replicas, in three steps.
+"""The eviction protocol: deletes keys on all their replicas, and quickly purges the tombstones.
 
-1. *Bury*: each replica merges the tombstones. From here on the keys are gone, as after a DEL.
-2. *Settle*: all nodes confirm that the tombstones are on disk, and that no older value is on its way.
-3. *Forget*: each replica removes the tombstones.
+An ordinary tombstone stays too long for a cache. So the node that evicts (``evictor.py``) groups its
+tombstones into *lots*, and takes each lot through three steps (``messages.py``):
 
-If a step fails, the tombstones stay, and repair spreads them like any others. While one node is away, the
-steps can go on without it (``exclusion.py``).
+1. ``Bury``, to the keys' replicas: each merges the tombstones. From here on the keys are deleted, as after a
+   DEL.
+
+2. ``Settle``, to all nodes: each syncs its log and runs a barrier (``node/barrier.py``). This confirms that
+   the tombstones are on disk, and that no older value is in flight or in a hint.
+
+3. ``Forget``, to all nodes: each replica purges the tombstones.
+
+Invariant: a tombstone is purged only after all nodes have settled. If a step fails, the tombstones stay, and
+repair spreads them like any others. While one node is unreachable, the steps can continue without it
+(``exclusion.py``).
+
+Each node persists the timestamps of its latest ``Settle`` and ``Forget``, and sends the latter in a ``Past``
+notice to each node that connects. A receiver that has not settled that timestamp has started on an old copy
+of its disk, which may have values whose tombstones are purged. It drops its copy of the caches, and is
+refilled.
 """
 
 from __future__ import annotations
@@ -61,18 +74,18 @@ _UNANSWERED_MAX: Final = 256
 _LEAVING_MAX: Final = 1 << 16
 _SETTLED: Final = b"caches:settled"
 _FORGOTTEN: Final = b"caches:forgotten"
-"""In the system table: the stamps of the latest ``Settle`` and the latest ``Forget``."""
+"""The system table keys for the timestamps of the latest ``Settle`` and the latest ``Forget``."""
 
 
 class EvictionProtocol(Feature):
     """Sends and answers the messages that evict keys on all replicas.
 
     Args:
-        on_change: Called when this node has more room, or may evict more.
+        on_change: Called when space was freed, or this node may evict more.
 
     Attributes:
-        on_buried: Called with each eviction by another node.
-        on_used: Takes the digests of keys that clients have used at another node.
+        on_buried: Called with each ``Bury`` from another node.
+        on_used: Called with the digests of keys that clients have accessed at another node.
         has_failed: The latest ``settle`` has failed.
         sweeping: The buckets of which elements are being removed.
     """
@@ -94,7 +107,8 @@ class EvictionProtocol(Feature):
         self._peers = peers = core.peers
         self._replication_of = replication_of
         self._on_change = on_change
-        # This node's lots, each with the replicas that have not answered, and the number of its view.
+        # This node's lots, each with the replicas that have not acknowledged it, and the view number at which
+        # it was sent.
         self._lots: dict[int, tuple[set[NodeId], int]] = {}
         self._with_lots: set[bytes] = set()
         self._unanswered = 0
@@ -106,18 +120,18 @@ class EvictionProtocol(Feature):
         }
         self._advance_clock(self._stamps[_SETTLED])
         self._limit_backdating(self._stamps[_SETTLED])
-        # The buckets with data from before this start, each with whether it was a cache then.
+        # The buckets that had data when this node started, each with whether it was a cache then.
         self._from_disk = {
             name: name in self._buckets.caches
             for name, bucket in self._buckets.by_name.items()
             if core.hints.has_sets or self.bytes_of(bucket)
         }
-        # Complete nodes that have settled evictions which this disk has missed.
+        # Nodes with complete data that have settled evictions which this node's disk has missed.
         self._ahead: set[NodeId] = set()
-        # The nodes whose links have stayed up since the latest Settle, so they still have the same disks.
+        # The nodes that have stayed connected since the latest Settle, and so still have the same disks.
         self._settled_with: set[NodeId] = set()
         self._nodes = core.batches.view.nodes
-        # Settle waits for the requests under way, and then probes all nodes.
+        # Settle waits for the requests in flight, and then probes all nodes.
         self._endpoint = Endpoint(
             peers,
             Kind.EVICT,
@@ -141,7 +155,7 @@ class EvictionProtocol(Feature):
         return (view.holds_alone or all(view.up)) and self._has_no_former_replica()
 
     def can_exclude(self, bucket: Bucket) -> bool:
-        """Whether a cache can forget its tombstones without the node that is away."""
+        """Whether a cache can purge its tombstones without the one node that is unreachable."""
         return (
             bool(self.exclusions.absent())
             and self.exclusions.allows(bucket)
@@ -149,13 +163,14 @@ class EvictionProtocol(Feature):
         )
 
     def _has_no_former_replica(self) -> bool:
+        """Whether rebalancing has left no copy of a cache's keys on a node that is no longer a replica."""
         view = self._core.batches.view
         if self._core.moves.is_over():
             return True
         # There is no former replica if each member holds all keys.
         is_layout_all = view.layout.is_settled and self._core.members.present() == {*view.nodes}
         caches = self._buckets.caches.values()
-        return is_layout_all and all(view.targets(one.properties.n).everywhere for one in caches)
+        return is_layout_all and all(view.targets(cache.properties.n).everywhere for cache in caches)
 
     @property
     def is_busy(self) -> bool:
@@ -164,17 +179,18 @@ class EvictionProtocol(Feature):
 
     @property
     def has_buried(self) -> bool:
-        """Whether some tombstones of this node have reached all replicas, and wait for ``settle``."""
+        """Whether a lot of this node has reached all its replicas, and is waiting for ``settle``."""
         return any(not waiting for waiting, _ in self._lots.values())
 
-    # For the node that evicts.
+    # The sending side: the node that evicts.
 
     async def bury(
         self, bucket: Bucket, items: Sequence[Item], *, forgets: bool, is_conditional: bool = False
     ) -> None:
-        """Store tombstones, and send them to the replicas that are up. Raises ``StorageError``.
+        """Store tombstones, and send them to the other replicas. Raises ``StorageError``.
 
         Args:
+            forgets: Track the tombstones as a lot, so that ``settle`` purges them.
             is_conditional: Revoke the tombstones that no other replica accepts. The next coordinator cannot
                 see them, and may acknowledge a PERSIST.
         """
@@ -183,21 +199,25 @@ class EvictionProtocol(Feature):
         if not (items := self.tombstones.store(bucket, items)):
             return
         view, lot = self._core.batches.view, self._peers.next_request() if forgets else 0
-        others = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
+        remote_replicas = dict(other_replicas(view, bucket, b"".join([item[0] for item in items])))
         absent = self.exclusions.absent()
-        others = {node: theirs for node, theirs in others.items() if node_of(node) != absent}
+        remote_replicas = {
+            node: indexes for node, indexes in remote_replicas.items() if node_of(node) != absent
+        }
         if lot:
             self._with_lots.add(bucket.name)
             self.tombstones.add_lot(self._me, lot, bucket, items)
-            self._lots[lot] = {self._me, *others}, view.number
+            self._lots[lot] = {self._me, *remote_replicas}, view.number
         answers: asyncio.Queue[list[int]] = asyncio.Queue()
-        for node, theirs in others.items():
-            request = EvictRequest(Bury(bucket.name, lot, [items[at] for at in theirs.tolist()]))
+        for node, indexes in remote_replicas.items():
+            request = EvictRequest(Bury(bucket.name, lot, [items[index] for index in indexes.tolist()]))
             self._unanswered += 1
-            self._endpoint.begin(node, request, partial(self._on_answer, lot, node, answers, theirs.tolist()))
+            self._endpoint.begin(
+                node, request, partial(self._on_answer, lot, node, answers, indexes.tolist())
+            )
         try:
-            if is_conditional and others:
-                items = await self._accepted(bucket, items, before, answers, len(others))
+            if is_conditional and remote_replicas:
+                items = await self._accepted(bucket, items, before, answers, len(remote_replicas))
             await self._sweep(bucket, items)
         finally:
             if lot in self._lots:
@@ -211,18 +231,18 @@ class EvictionProtocol(Feature):
         answers: asyncio.Queue[list[int]],
         count: int,
     ) -> list[Item]:
-        """Return the tombstones that one of ``count`` replicas accepts, and revoke the others."""
+        """Return the tombstones that any of ``count`` replicas accepts, and revoke the others."""
         unaccepted, routes = dict(enumerate(items)), self._core.batches.routes
         self._revocations.append(revoke := partial(self.tombstones.revoke, unaccepted.values(), before))
         try:
             for _ in range(count):
-                for at in await answers.get() if unaccepted else ():
-                    unaccepted.pop(at, None)
+                for index in await answers.get() if unaccepted else ():
+                    unaccepted.pop(index, None)
         finally:
             self._revocations.remove(revoke)
         revoke()
-        accepted = [item for at, item in enumerate(items) if at not in unaccepted]
-        # A demotion may have revoked these, too.
+        accepted = [item for index, item in enumerate(items) if index not in unaccepted]
+        # If routing has changed, a demotion may have revoked the accepted ones too, so store them again.
         return accepted if self._core.batches.routes is routes else self.tombstones.store(bucket, accepted)
 
     def _on_demoted(self) -> None:
@@ -232,30 +252,32 @@ class EvictionProtocol(Feature):
                 revoke()
 
     async def nominate(self, node: NodeId, bucket: Bucket, keys: tuple[bytes, ...]) -> None:
-        """Ask a coordinator to evict those of some keys that have a TTL. Raises if it evicts none."""
+        """Ask a coordinator to evict those keys that have a TTL. Raises if it evicts none."""
         await self._endpoint.call(
             node, EvictRequest(Bury(bucket.name, 0, [], keys)), timeout_ms=_NOMINATION_MS
         )
 
-    async def _evict_nominated(self, order: Bury) -> None:
-        bucket = self._buckets.get(order.bucket)
+    async def _evict_nominated(self, request: Bury) -> None:
+        """Handle a nomination: evict the keys that a quorum read confirms, or raise ``Unavailable``."""
+        bucket = self._buckets.get(request.bucket)
         items = (
             []
             if self.is_busy
             else await confirmed_tombstones(
-                self._core, self._replication_of(bucket.name), bucket, order.nominated
+                self._core, self._replication_of(bucket.name), bucket, request.nominated
             )
         )
-        forgets = self.are_all_replicas_up and not self.has_failed
-        if not forgets:
-            # Replacing a tombstone that must stay frees nothing, and the sender would nominate it again.
+        can_purge = self.are_all_replicas_up and not self.has_failed
+        if not can_purge:
+            # Rewriting a tombstone that cannot be purged frees nothing, and the sender would nominate its key
+            # again.
             stored = self._core.store.sets([item[0] for item in items])
-            items = [item for at, item in enumerate(items) if not versions.is_dead(stored[at] or b"")]
+            items = [item for index, item in enumerate(items) if not versions.is_dead(stored[index] or b"")]
         if not items:
             raise Unavailable(f"node {self._me} cannot evict any of these keys")
         # Several replicas may have nominated a key.
         items = [item for item in items if item[0] not in self.tombstones.leaving]
-        await self.bury(bucket, items, forgets=forgets, is_conditional=True)
+        await self.bury(bucket, items, forgets=can_purge, is_conditional=True)
 
     def _on_answer(
         self,
@@ -265,6 +287,7 @@ class EvictionProtocol(Feature):
         sent: list[int],
         error: Exception | None,
     ) -> None:
+        """Handle a replica's reply to a ``Bury``. ``sent`` has the indexes of its tombstones."""
         answers.put_nowait(sent if error is None else [])
         self._unanswered -= 1
         if lot in self._lots and error is not None:
@@ -282,15 +305,16 @@ class EvictionProtocol(Feature):
             nodes = [self._me, *self._others(absent := self.exclusions.absent())]
             if absent:
                 exclusion = Exclusion(absent, stamp, tuple(sorted(self._with_lots)))
-                # Two nodes that only lack their own link must not exclude each other.
+                # Ask for consent first. Two nodes that cannot reach only each other must not exclude each
+                # other.
                 all_replies(await self._endpoint.ask_all(nodes, EvictRequest(exclusion)))
-            order = Settle(view.layout.mark, stamp, exclusion)
+            request = Settle(view.layout.mark, stamp, exclusion)
             if not view.holds_alone:
-                all_replies(await self._endpoint.ask_all(nodes, EvictRequest(order)))
+                all_replies(await self._endpoint.ask_all(nodes, EvictRequest(request)))
             # A replica that has restarted since its answer may have lost the tombstones.
             sound = [lot for lot, number in lots.items() if number == self._core.batches.view.number]
             self._end([lot for lot in lots if lot not in sound], 0)
-            self._end(sound, order.stamp)
+            self._end(sound, request.stamp)
             self.has_failed = False
         except SadikError as error:
             self._fail(list(lots), error)
@@ -302,6 +326,7 @@ class EvictionProtocol(Feature):
         self._end(lots, 0)
 
     def _end(self, lots: list[int], stamp: int) -> None:
+        """Send ``Forget`` for some lots, and apply it locally. A timestamp of 0 keeps the tombstones."""
         if lots := [lot for lot in lots if self._lots.pop(lot, None)]:
             for node in () if self._core.batches.view.holds_alone else self._others():
                 self.tell(node, Forget(lots, stamp))
@@ -311,9 +336,9 @@ class EvictionProtocol(Feature):
         nodes = {*self._core.batches.view.nodes, *self._core.members.linked()} - {self._me}
         return sorted(node for node in nodes if node_of(node) != without)
 
-    def tell(self, node: NodeId, news: Forget | Used | Past) -> None:
-        """Send a notice. It may be lost with its link."""
-        self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(news)),))
+    def tell(self, node: NodeId, notice: Forget | Used | Past) -> None:
+        """Send a one-way notice. It is lost if the connection breaks."""
+        self._peers.send(node, Kind.CACHE, self._peers.next_request(), (encode(Notice(notice)),))
 
     def on_view(self, view: View) -> None:
         """Tell joining nodes of earlier evictions, or their disks would look old at their next start."""
@@ -325,17 +350,21 @@ class EvictionProtocol(Feature):
         return self.tombstones.forgotten
 
     def is_void(self, owner: NodeId, name: bytes) -> bool:
-        """Void the hints for an excluded node, whose refill replaces them."""
+        """Whether a hint can be dropped: it is for an excluded node, which will be refilled anyway."""
         latest = self.exclusions.latest
         return node_of(owner) == latest.node and name[1 : 1 + name[0]] in latest.buckets
 
     def on_old_disk(self, *, is_backup: bool) -> None:
-        """A disk from a backup outdates no other, because the nodes were copied at different times."""
+        """Reset the ``Forget`` timestamp of a disk that was restored from a backup.
+
+        The nodes were backed up at different times, so one restored disk must not make another look outdated.
+        """
         if is_backup and self._stamps[_FORGOTTEN]:
             self._engine.system_put(_FORGOTTEN, bytes(8))
             self._stamps[_FORGOTTEN] = 0
 
     def _tell_past(self, nodes: Iterable[NodeId]) -> None:
+        """Send some nodes a ``Past`` notice with the flushes and evictions that they may have missed."""
         exclusion, stamp = (
             self.exclusions.latest if self.exclusions.latest.node else None,
             self._stamps[_FORGOTTEN],
@@ -357,34 +386,37 @@ class EvictionProtocol(Feature):
             self.tombstones.give_up_overdue(all_of_them=True)
             self._on_change()
 
-    # For all nodes.
+    # The receiving side.
 
     def _answer(self, peer: NodeId, request: EvictRequest) -> Coroutine[Any, Any, None] | None:
-        match order := request.order:
-            case Bury() if order.nominated:
-                return self._evict_nominated(order)
+        match message := request.order:
+            case Bury() if message.nominated:
+                return self._evict_nominated(message)
             case Bury():
-                return self._bury_here(peer, order)
+                return self._bury_here(peer, message)
             case Settle():
-                return self._settle_here(order)
+                return self._settle_here(message)
             case Probe():
-                self._core.barrier.check_hints(order.without)
+                self._core.barrier.check_hints(message.without)
             case Exclusion():
-                self.exclusions.check(order)
+                self.exclusions.check(message)
         return None
 
-    def _bury_here(self, peer: NodeId, order: Bury) -> Coroutine[Any, Any, None] | None:
-        bucket = self._buckets.for_merge(order.bucket)
-        if keeps_some_keys(bucket.properties) and is_taken_over(self._core, peer, bucket, order.items):
+    def _bury_here(self, peer: NodeId, request: Bury) -> Coroutine[Any, Any, None] | None:
+        bucket = self._buckets.for_merge(request.bucket)
+        if keeps_some_keys(bucket.properties) and is_taken_over(self._core, peer, bucket, request.items):
             raise Unavailable(f"node {peer} no longer coordinates these keys")
-        if len(self.tombstones.store(bucket, order.items)) < len(order.items):
+        if len(self.tombstones.store(bucket, request.items)) < len(request.items):
             raise Unavailable(f"node {self._me} refuses some tombstones")
-        self.on_buried(peer, order)
-        if order.lot:
-            self.tombstones.add_lot(peer, order.lot, bucket, order.items)
-        return self._sweep(bucket, order.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else None
+        self.on_buried(peer, request)
+        if request.lot:
+            self.tombstones.add_lot(peer, request.lot, bucket, request.items)
+        return (
+            self._sweep(bucket, request.items) if self._engine.count_bytes(bucket.space | ELEMENTS) else None
+        )
 
     async def _sweep(self, bucket: Bucket, items: Sequence[Item]) -> None:
+        """Remove the elements of evicted collections, yielding to the event loop between pages."""
         self.sweeping.append(bucket.name)
         try:
             for _ in self.tombstones.sweep(bucket, items):
@@ -393,40 +425,42 @@ class EvictionProtocol(Feature):
             self.sweeping.remove(bucket.name)
             self._on_change()
 
-    async def _settle_here(self, order: Settle) -> None:
+    async def _settle_here(self, request: Settle) -> None:
+        """Handle a ``Settle``: persist its timestamp, sync the log, and drain messages in flight."""
         core = self._core
-        exclusion, without, ticket = order.exclusion, "", 0
-        is_able = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
-        if order.layout != core.batches.view.layout.mark or not is_able:
+        exclusion, without, ticket = request.exclusion, "", 0
+        can_settle = self._has_no_former_replica() if exclusion else self.are_all_replicas_up
+        if request.layout != core.batches.view.layout.mark or not can_settle:
             raise Unavailable(f"node {self._me} does not see all nodes, or data moves")
         if exclusion is not None:
             self.exclusions.check(exclusion)
             without, ticket = exclusion.node, self.exclusions.record(exclusion)
-        ticket = max(ticket, self._record(_SETTLED, order.stamp), core.store.ticket_last)
+        ticket = max(ticket, self._record(_SETTLED, request.stamp), core.store.ticket_last)
         drained = core.barrier.drain(self._others(without), _TIMEOUT_MS, without)
         await wait_all([core.sync.secure(ticket), drained])
         self._settled_with = {node for node in self._others(without) if self._peers.is_up(node)}
 
-    def _forget(self, peer: NodeId, order: Forget) -> None:
-        # Only a stamp that the nodes have settled says something about their disks.
-        if order.stamp <= self._stamps[_SETTLED]:
-            self._record(_FORGOTTEN, order.stamp)
-            self._limit_backdating(order.stamp)
-            self.exclusions.end(order.stamp)
-        for lot in order.lots:
-            (self.tombstones.forget if order.stamp else self.tombstones.give_up)(peer, lot)
+    def _forget(self, peer: NodeId, notice: Forget) -> None:
+        """Handle a ``Forget``: purge its lots, or stop tracking them if its timestamp is 0."""
+        # Record only a timestamp that this node has settled. Any other says nothing about the nodes' disks.
+        if notice.stamp <= self._stamps[_SETTLED]:
+            self._record(_FORGOTTEN, notice.stamp)
+            self._limit_backdating(notice.stamp)
+            self.exclusions.end(notice.stamp)
+        for lot in notice.lots:
+            (self.tombstones.forget if notice.stamp else self.tombstones.give_up)(peer, lot)
         self._on_change()
 
     def _on_notices(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         for node, frame in messages:
             try:
-                match news := decoded(frame.payload, Notice).news:
+                match notice := decoded(frame.payload, Notice).news:
                     case Forget():
-                        self._forget(node, news)
+                        self._forget(node, notice)
                     case Used():
-                        self.on_used(news.digests)
+                        self.on_used(notice.digests)
                     case Past():
-                        self._catch_up(node, news)
+                        self._catch_up(node, notice)
             except SadikError as error:
                 log.warning("a notice of node %s on its caches is not taken: %s", node, error)
 
@@ -434,10 +468,11 @@ class EvictionProtocol(Feature):
         try:
             self._buckets.merge(past.facts)
         finally:
-            # Gossip repeats the facts, but nothing repeats this notice.
+            # Gossip would resend the bucket metadata, but nothing resends the rest of this notice.
             self._drop_outdated(node, past)
 
     def _drop_outdated(self, node: NodeId, past: Past) -> None:
+        """Drop this node's copies of caches if it was excluded, or has started on an old disk."""
         self._limit_backdating(past.stamp)
         if past.exclusion is not None and self.exclusions.is_news(past.exclusion):
             self._limit_backdating(past.exclusion.stamp)
@@ -465,7 +500,7 @@ class EvictionProtocol(Feature):
         return bool(is_ahead[primaries[(primaries == view.me).any(1)]].any(1).all())
 
     def _record(self, name: bytes, stamp: int) -> int:
-        """Raise a stamp in the system table; returns the ticket, or 0."""
+        """Raise a timestamp in the system table. Returns the engine's ticket, or 0 if it is not higher."""
         if stamp <= self._stamps[name]:
             return 0
         ticket = self._engine.system_put(name, stamp.to_bytes(8))
@@ -474,15 +509,19 @@ class EvictionProtocol(Feature):
         return ticket
 
     def _advance_clock(self, stamp: int) -> None:
-        """Order later blind writes above the stamp of a ``Settle``, unless it comes from a wrong clock."""
+        """Advance the hybrid clock, so that later blind writes rank above a ``Settle``.
+
+        A timestamp that comes from a faulty clock is ignored.
+        """
         with suppress(ClockError):
             self._core.store.hybrid.observe(stamp)
 
     def _limit_backdating(self, stamp: int) -> None:
-        """Keep updates above tombstones that this node may lack while another replica still has them.
+        """Stop updates from being backdated below the timestamp of purged tombstones.
 
-        This must wait until all nodes have settled. Before that, a blind write below the stamp may be in
-        flight, and would lose to an update that has missed it.
+        This node may lack tombstones that another replica still has, and an update must rank above them. The
+        limit must not be raised until all nodes have settled. Before that, a blind write below the timestamp
+        may be in flight, and would lose to an update that has missed it.
         """
         backdating = self._core.store.backdating
         backdating.evicted = max(backdating.evicted, stamp)

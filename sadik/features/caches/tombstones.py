@@ -1,4 +1,8 @@
-"""The tombstones of evicted keys on one replica: how they are made, stored and removed."""
+"""The tombstones of evicted keys on one replica: how they are created, stored and purged.
+
+This is the local half of the eviction protocol, and ``replicas.py`` sends its messages. A tombstone is passed
+around as an ``Item``: the key's digest, its record name, and a version set that holds only the tombstone.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from sadik.node.data.store import Store
 from sadik.node.ranges import range_of
 
 _ACTOR: Final = 255
-"""The actor of eviction tombstones on all nodes. It writes no values, so its entry never covers one."""
+"""The actor id of eviction on all nodes. It writes no values, so its clock entry never covers one."""
 _BACKDATE_MS: Final = 2000
 """The tombstone of a string is backdated by this time, so that a concurrent SET wins."""
 _NUMBER: Final = re.compile(rb"[-+.0-9eE]{1,64}")
@@ -26,10 +30,12 @@ _PAGE_BYTES: Final = 16 << 20
 _LOT_NS: Final = 30_000_000_000
 """The time for which the tombstones of one eviction wait for their ``Forget``."""
 _EVICTED: Final = b"caches:evicted:"
-"""In the system table, before the name of a bucket: its stamp in ``EvictionTombstones.forgotten``."""
+"""The prefix of the system table keys that persist ``EvictionTombstones.forgotten`` by bucket."""
 
 
 class _Lot(NamedTuple):
+    """A group of tombstones that waits for its ``Forget`` until ``until_ns``."""
+
     bucket: Bucket
     items: Sequence[Item]
     size: int
@@ -37,15 +43,16 @@ class _Lot(NamedTuple):
 
 
 class EvictionTombstones:
-    """Makes, stores and removes the tombstones of evicted keys.
+    """Creates, stores and purges the tombstones of evicted keys.
 
-    A *lot* is the tombstones that one node has made together. They are removed together, too.
+    A *lot* is a group of tombstones that one node has created together. They are purged together, too. To
+    *forget* a lot is to purge it, and to *give up* a lot is to stop tracking it and keep its tombstones.
 
     Attributes:
-        leaving: The digests of all lots.
-        leaving_bytes: Their bytes, by bucket.
-        forgotten: By bucket, a stamp above all tombstones that this node has removed. Eviction removes those
-            of clients' deletes, too. The stamp stays when the bucket is no cache any more.
+        leaving: The digests of the tombstones of all lots, which will soon be purged.
+        leaving_bytes: The size of these tombstones, by bucket.
+        forgotten: By bucket, a timestamp above all tombstones that this node has purged. Eviction also purges
+            the tombstones of clients' deletes. The timestamp is kept when the bucket stops being a cache.
     """
 
     def __init__(self, store: Store, evicted: CounterChild) -> None:
@@ -62,15 +69,16 @@ class EvictionTombstones:
         self._lots: dict[tuple[NodeId, int], _Lot] = {}
 
     def make(self, bucket: Bucket, choice: EvictionChoice) -> list[Item]:
-        """A tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
+        """Return a tombstone for each cold key under an ``allkeys`` policy. Raises ``ClockError``."""
         now, now_ms = self._store.stamp_above(bucket.floor), self._store.clock.wall_ms()
-        earlier = now - stamp_at(_BACKDATE_MS)
+        backdated = now - stamp_at(_BACKDATE_MS)
         items = []
         for digest, _, _, name, value in choice.cold:
             stored = value or b""
-            # An earlier stamp would spare the newest elements or increments, which only others may have.
-            least = now if digest in choice.with_elements or _may_have_parts(stored) else earlier
-            items.append((digest, name, tombstone_of(stored, least, bucket.floor, now_ms)))
+            # A backdated tombstone would spare the newest elements or increments, which only other replicas
+            # may have.
+            timestamp_min = now if digest in choice.with_elements or _may_have_parts(stored) else backdated
+            items.append((digest, name, tombstone_of(stored, timestamp_min, bucket.floor, now_ms)))
         return items
 
     def count_evicted(self, bucket: Bucket, keys: int) -> None:
@@ -78,7 +86,7 @@ class EvictionTombstones:
         self.evicted_by_bucket[bucket.name] += keys
 
     def store(self, bucket: Bucket, items: Sequence[Item]) -> list[Item]:
-        """Merge tombstones, and return those that the replica has taken. Raises ``StorageError``."""
+        """Merge tombstones into the local replica, and return the accepted ones. Raises ``StorageError``."""
         if not items:
             return []
         keys, self._store.changes.is_evicting = self._engine.count(bucket.space), True
@@ -90,10 +98,10 @@ class EvictionTombstones:
         return [item for item, status in zip(items, statuses, strict=True) if status <= replica.KNOWN]
 
     def revoke(self, items: Iterable[Item], before: Mapping[bytes, bytes | None]) -> None:
-        """Restore the records that tombstones have replaced, unless later writes have replaced those."""
-        for digest, name, dead in items:
+        """Undo tombstones by restoring the version sets ``before``, unless later writes replaced them."""
+        for digest, name, tombstone in items:
             for entry in self._engine.entries(digest):
-                if stored := _without(entry.value or b"", dead, before[digest] or b""):
+                if stored := _without(entry.value or b"", tombstone, before[digest] or b""):
                     self._store.remove([entry])
                     self._store.merge_items([(digest, name, stored)])
                     if typed.is_typed(stored):
@@ -104,11 +112,13 @@ class EvictionTombstones:
     def sweep(self, bucket: Bucket, items: Sequence[Item]) -> Iterator[None]:
         """Remove the elements that stored tombstones hide. This yields between pages."""
         space, seen = bucket.space | ELEMENTS, 0
-        for digest, name, dead in items if self._engine.count_bytes(space) else ():
-            (after, last), stamp = range_of(digest), versions.stamp_max(dead)
+        for digest, name, tombstone in items if self._engine.count_bytes(space) else ():
+            (after, last), stamp = range_of(digest), versions.stamp_max(tombstone)
             while page := self._engine.scan(after, last, _PAGE_KEYS, _PAGE_BYTES, space):
-                own = [one for one in page if one.value and one.name.startswith(name)]
-                self._store.remove([one for one in own if versions.stamp_max(one.value or b"") <= stamp])
+                elements = [entry for entry in page if entry.value and entry.name.startswith(name)]
+                self._store.remove(
+                    [entry for entry in elements if versions.stamp_max(entry.value or b"") <= stamp]
+                )
                 after, seen = page[-1].digest, seen + len(page)
                 if seen >= _PAGE_KEYS:
                     seen = 0
@@ -119,40 +129,42 @@ class EvictionTombstones:
         self.give_up(node, number)
         # Two nodes may have chosen the same key.
         new = [item for item in items if item[0] not in self.leaving]
-        size = sum([RECORD_BYTES + len(name) + len(dead) for _, name, dead in new])
+        size = sum([RECORD_BYTES + len(name) + len(tombstone) for _, name, tombstone in new])
         self._lots[node, number] = _Lot(bucket, items, size, self._store.clock.monotonic_ns() + _LOT_NS)
         self.leaving.update([item[0] for item in new])
         self.leaving_bytes[bucket.name] += size
 
     def forget(self, node: NodeId, number: int) -> None:
-        """Remove the keys of a lot that have nothing but its tombstone. Raises ``StorageError``."""
+        """Purge the keys of a lot that have nothing newer than their tombstone. Raises ``StorageError``."""
         lot = self._lots.get((node, number))
         self.give_up(node, number)
         if lot is None or lot.bucket.is_exact:
             return
-        bucket, sent = lot.bucket, {digest: dead for digest, _, dead in lot.items}
+        bucket, sent = lot.bucket, {digest: tombstone for digest, _, tombstone in lot.items}
         self._note_forgotten(bucket, max(map(versions.stamp_max, sent.values()), default=0))
         digests, has_elements = list(sent), self._engine.count_bytes(bucket.space | ELEMENTS) > 0
         while entries := self._engine.entries(b"".join(digests), _PAGE_BYTES):
             digests = digests[digests.index(entries[-1].digest) + 1 :]
-            gone = [
-                one
-                for one in entries
-                if one.space == bucket.space and _is_only_tombstone(one.value, sent[one[0]])
+            purgeable = [
+                entry
+                for entry in entries
+                if entry.space == bucket.space and _is_only_tombstone(entry.value, sent[entry[0]])
             ]
             if has_elements:
-                gone = [one for one in gone if not self._store.may_have_elements(bucket, one.name)]
-            self._store.remove(gone)
+                purgeable = [
+                    entry for entry in purgeable if not self._store.may_have_elements(bucket, entry.name)
+                ]
+            self._store.remove(purgeable)
 
     def _note_forgotten(self, bucket: Bucket, stamp: int) -> None:
-        """Raise a bucket's stamp in ``forgotten``. It runs a second ahead, so that it is seldom written."""
+        """Raise a bucket's timestamp in ``forgotten``. It is set a second ahead, to save writes."""
         if stamp >= self.forgotten.get(bucket.name, 0):
             stamp += stamp_at(1000)
             self._engine.system_put(_EVICTED + bucket.name, stamp.to_bytes(8))
             self.forgotten[bucket.name] = stamp
 
     def give_up(self, node: NodeId, number: int) -> None:
-        """Stop waiting for the ``Forget`` of some tombstones. Eviction or garbage collection finds them."""
+        """Stop waiting for a lot's ``Forget``. A later eviction or garbage collection purges it."""
         if (lot := self._lots.pop((node, number), None)) is not None:
             self.leaving.difference_update([item[0] for item in lot.items])
             self.leaving_bytes[lot.bucket.name] -= lot.size
@@ -160,30 +172,31 @@ class EvictionTombstones:
     def give_up_overdue(self, *, all_of_them: bool = False) -> None:
         """Give up the lots whose ``Forget`` will not come."""
         now_ns = self._store.clock.monotonic_ns()
-        for place in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
-            self.give_up(*place)
+        for lot_id in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
+            self.give_up(*lot_id)
 
 
-def tombstone_of(stored: bytes, least: int, floor: int, now_ms: int) -> bytes:
-    """The tombstone that replaces a version set, with a timestamp of at least ``least``."""
+def tombstone_of(stored: bytes, timestamp_min: int, hidden_until: int, now_ms: int) -> bytes:
+    """Return the tombstone that replaces a version set, timestamped ``timestamp_min`` or later."""
     if typed.is_typed(stored) or versions.is_dead(stored):
         # The tombstone erases an elapsed expiry, so it must hide all that the expiry has hidden.
-        floor = typed.glance(stored, floor, now_ms, False)[2]
-    stamp = max(least, floor + 1, versions.stamp_max(stored) + 1)
+        hidden_until = typed.glance(stored, hidden_until, now_ms, False)[2]
+    stamp = max(timestamp_min, hidden_until + 1, versions.stamp_max(stored) + 1)
     return versions.replace(stored, _ACTOR, stamp, versions.TOMBSTONE, 0, -1, b"", b"")
 
 
-def _without(stored: bytes, dead: bytes, before: bytes) -> bytes:
-    """Swap a tombstone for the values that it has replaced; empty if the set no longer has the tombstone."""
+def _without(stored: bytes, tombstone_set: bytes, before: bytes) -> bytes:
+    """Replace a tombstone by the values that it superseded; empty if ``stored`` no longer has it."""
     values, (old_entries, old_values) = versions.decode(stored)[1], versions.decode(before)
-    (tombstone,) = versions.decode(dead)[1]
+    (tombstone,) = versions.decode(tombstone_set)[1]
     if tombstone not in values:
         return b""
     kept = {*values} - {tombstone}
-    # A later total includes the earlier one of its series.
+    # A counter's later total from an actor includes the earlier one, which must not come back.
     series = {value.actor for value in kept if value.kind == typed.TOTAL}
     kept |= {value for value in old_values if value.actor not in series}
-    # The tombstone's entries could cover values that only the quorum read has seen.
+    # Rebuild the vector clock, because the tombstone's clock may cover values that only the quorum read has
+    # seen.
     seen = dict(old_entries)
     for value in kept:
         seen[value.actor] = max(value.stamp, seen.get(value.actor, 0))
@@ -196,10 +209,10 @@ def _may_have_parts(stored: bytes) -> bool:
     return typed.is_typed(stored) or _NUMBER.fullmatch(stored, start, stop) is not None
 
 
-def _is_only_tombstone(stored: bytes | None, dead: bytes) -> bool:
+def _is_only_tombstone(stored: bytes | None, tombstone: bytes) -> bool:
     """Whether a record has no value, and nothing that is newer than a tombstone."""
     if stored is None:
         return False
-    return stored == dead or (
-        versions.is_dead(stored) and versions.stamp_max(stored) <= versions.stamp_max(dead)
+    return stored == tombstone or (
+        versions.is_dead(stored) and versions.stamp_max(stored) <= versions.stamp_max(tombstone)
     )

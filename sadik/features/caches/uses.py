@@ -1,6 +1,7 @@
-"""Tells the replicas of a cache's keys that clients have used these keys.
+"""Reports accesses to a cache's keys to the other replicas of these keys.
 
-Any replica may evict a key, but a read does not reach every replica. A lost message only makes keys colder.
+Any replica may evict a key, but a read does not reach every replica. So ``evictor.py`` buffers the digests of
+accessed keys here, and they are sent in bulk as ``Used`` notices. A lost notice only makes keys look colder.
 """
 
 from __future__ import annotations
@@ -24,13 +25,15 @@ _UNTOLD_BYTES_MAX: Final = 4096 * DIGEST_BYTES
 def other_replicas(
     view: View, bucket: Bucket, digests: Buffer
 ) -> Iterator[tuple[NodeId, npt.NDArray[np.intp]]]:
-    """Each other node that holds some of the keys, with the positions of these."""
+    """Yield each other node that is a replica of some of the keys, with the indexes of these keys."""
     targets = view.targets(bucket.properties.n, bucket.name)
     partitions = view.partitions_of(len(memoryview(digests)) // DIGEST_BYTES, digests)
-    owners = np.hstack([one.primaries[partitions] for one in (targets, targets.also) if one])
-    for number in np.flatnonzero(np.bincount(owners.ravel())).tolist():
+    replicas = np.hstack(
+        [placement.primaries[partitions] for placement in (targets, targets.also) if placement]
+    )
+    for number in np.flatnonzero(np.bincount(replicas.ravel())).tolist():
         if number != view.me:
-            yield view.nodes[number], np.flatnonzero((owners == number).any(axis=1))
+            yield view.nodes[number], np.flatnonzero((replicas == number).any(axis=1))
 
 
 class UseReporter:
@@ -45,15 +48,16 @@ class UseReporter:
         self._untold: dict[bytes, bytearray] = {}
 
     def note(self, bucket: Bucket, digests: Buffer) -> None:
-        untold = self._untold.setdefault(bucket.name, bytearray())
-        untold += memoryview(digests)
-        if len(untold) >= _UNTOLD_BYTES_MAX:
+        unsent = self._untold.setdefault(bucket.name, bytearray())
+        unsent += memoryview(digests)
+        if len(unsent) >= _UNTOLD_BYTES_MAX:
             self.tell()
 
     def tell(self) -> None:
-        untold, self._untold = self._untold, {}
-        for name, digests in untold.items():
+        """Send the buffered accesses to the other replicas, and empty the buffer."""
+        unsent, self._untold = self._untold, {}
+        for name, digests in unsent.items():
             if digests and name in self._caches:
                 rows = np.frombuffer(digests, np.uint8).reshape(-1, DIGEST_BYTES)
-                for node, theirs in other_replicas(self._view(), self._caches[name], digests):
-                    self._send(node, Used(rows[theirs].tobytes()))
+                for node, indexes in other_replicas(self._view(), self._caches[name], digests):
+                    self._send(node, Used(rows[indexes].tobytes()))
