@@ -1,1 +1,1 @@
-"""Moves of partitions between nodes after a change of the layout. Read ``moves.py`` first."""
+"""Rebalancing: moves partitions between nodes after a layout change. Read ``moves.py`` first."""

@@ -1,7 +1,8 @@
-"""The progress of a move at the receiving node, which is kept over restarts.
+"""The persistent progress of rebalancing at the receiving node, so that a restart resumes the copy.
 
-It is one small value in the engine's system table. It follows the copied data in the same log, so it survives
-a power cut only with that data. The progress for another version of the layout is dropped.
+``copying.py`` updates it. It is one small value in the engine's system table. That value follows the copied
+data in the same log, so it survives a power failure only if the data does. Progress for another version of
+the layout is discarded. A *share* is the part of the work for the buckets with one N.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ class _StoredArrivals(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ArrivedShare:
-    """The progress of a move for the buckets with one N.
+    """The progress of rebalancing for the buckets with one N.
 
     Attributes:
-        copied: Partitions of which all pages have come.
-        under_way: By partition, the digest up to which its pages have come.
-        compared: By old replica, the partitions whose comparison with it is complete.
+        copied: The partitions of which all pages have arrived.
+        under_way: By partly copied partition, the digest up to which its pages have arrived.
+        compared: By old replica, the partitions whose Merkle tree comparison with it is complete.
     """
 
     def __init__(self) -> None:
@@ -60,7 +61,7 @@ class ArrivedShare:
 
 
 class Arrivals:
-    """Stores the progress of a move for each N, for one version of the layout.
+    """Stores the progress of rebalancing for each N, for one version of the layout.
 
     Raises:
         CorruptRecord: The system table cannot be read.

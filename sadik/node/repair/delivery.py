@@ -1,4 +1,7 @@
-"""Brings records to their replicas outside of a client's request."""
+"""Sends records to their replicas in the background, for hinted handoff and garbage collection.
+
+An ``Item`` is a record as nodes exchange it: its digest, its name (bucket and key) and its version set.
+"""
 
 from __future__ import annotations
 
@@ -37,17 +40,23 @@ class RecordDelivery:
         self._members, self._peers, self._repair_record = members, peers, repair_record
 
     def local_sets(self, digests: Sequence[bytes], bytes_max: int) -> list[bytes | None]:
-        """Read the records that some hints name. A hint stays until an unreadable one is repaired."""
-        found = self._store.sets(digests, bytes_max)
-        for digest in [one for one, stored in zip(digests, found, strict=False) if stored is None]:
+        """Read the local version sets that key-only hints refer to.
+
+        An unreadable record yields None, and is requested from the other replicas. Its hint stays until the
+        record is repaired.
+        """
+        version_sets = self._store.sets(digests, bytes_max)
+        for digest in [key for key, stored in zip(digests, version_sets, strict=False) if stored is None]:
             self._repair_record(digest)
-        return found
+        return version_sets
 
     async def push_hints(self, node: NodeId, items: Sequence[Item]) -> bytes:
+        """Deliver hints to ``node``. Returns a status for each: 0 if the hint may be removed."""
         statuses = await self._store_at(node, items)
         if not any(statuses):
             return statuses
-        # An old disk may have hints from before a conversion, which no replica will ever take.
+        # An old disk may have hints from before a bucket conversion. No replica will ever accept them, so
+        # report them as delivered.
         buckets = [self._store.buckets.of(name) for _, name, _ in items]
         return bytes(
             0
@@ -69,7 +78,10 @@ class RecordDelivery:
         return bytes(0 if status <= replica.KNOWN else status for status in statuses)
 
     def share(self, item: Item) -> None:
-        """Send a revived key to its replicas. Those that are down get a hint, as they do for its elements."""
+        """Send the record of a revived key to its other primaries, without waiting.
+
+        A primary that is down gets a key-only hint, as it does for the key's elements.
+        """
         others = [node for node in self.primaries_of(*item[:2]) if node != self._members.me]
         share(self._peers, others, item)
         for node in others:

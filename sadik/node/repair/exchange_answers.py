@@ -1,6 +1,8 @@
-"""The responding side of an exchange. It answers each question from the present data, without state.
+"""The responder's side of an anti-entropy exchange (one Merkle tree comparison of two nodes).
 
-Questions and answers have size limits. A question beyond them raises ``ProtocolError``.
+``exchange_rounds.py`` passes each incoming request here. The responder is stateless: it answers from its
+current data. ``exchange_comparison.py`` describes the protocol, and ``exchange_messages.py`` the requests and
+their size limits. A request beyond these limits raises ``ProtocolError``.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ _OTHER_LAYOUT = "the two nodes have different layouts at the moment"
 
 
 class ExchangeResponder:
-    """Answers the questions of another node's Merkle comparison.
+    """Answers the requests of a peer that compares its Merkle trees with this node's.
 
     Args:
-        begin: Gives this node's own ``Begin``. A peer must have the same layout and bucket facts.
+        begin: Returns this node's own ``Begin``. A peer must have the same layout and bucket metadata.
     """
 
     def __init__(self, holdings: ExchangeStore, begin: Callable[[], messages.Begin]) -> None:
@@ -30,99 +32,112 @@ class ExchangeResponder:
         self._trees = holdings.trees
         self._begin = begin
 
-    def answer(self, question: messages.Question) -> bytes:
-        """Encoded reply to a question of another node.
+    def answer(self, request: messages.Question) -> bytes:
+        """Return the encoded reply to a peer's request.
 
         Raises:
-            ProtocolError: It is beyond the limits.
+            ProtocolError: The request exceeds the limits.
             StorageError: The engine cannot answer.
         """
-        match question:
+        match request:
             case messages.Begin():
-                now = self._begin()
-                reason = messages.OTHER_FACTS if question.layout == now.layout else _OTHER_LAYOUT
-                allowed = question == now
+                own_begin = self._begin()
+                reason = messages.OTHER_FACTS if request.layout == own_begin.layout else _OTHER_LAYOUT
+                allowed = request == own_begin
                 return encode(
                     messages.Begun("" if allowed else reason, self._trees.counts if allowed else [])
                 )
             case messages.Roots():
-                return encode(self._flags(question))
+                return encode(self._flags(request))
             case messages.Nodes():
-                return encode(self._children(question))
+                return encode(self._children(request))
             case messages.Keys():
-                leaves = _numbers(question.leaves, 4, messages.LEAVES_MAX, 1 << self._holdings.bits)
-                if len(question.after) not in (0, DIGEST_BYTES):
-                    raise ProtocolError(f"a digest of {len(question.after)} bytes")
-                return encode(self._holdings.list_keys(question.n, leaves, question.after))
+                leaves = _numbers(request.leaves, 4, messages.LEAVES_MAX, 1 << self._holdings.bits)
+                if len(request.after) not in (0, DIGEST_BYTES):
+                    raise ProtocolError(f"a digest of {len(request.after)} bytes")
+                return encode(self._holdings.list_keys(request.n, leaves, request.after))
             case messages.Sets():
-                return encode(self._items(question))
+                return encode(self._items(request))
             case messages.Same():
-                return encode(self._compare(question))
+                return encode(self._compare(request))
 
-    def _flags(self, question: messages.Roots) -> messages.Flags:
-        partitions = _numbers(question.partitions, 2, messages.PARTITIONS_MAX, self._trees.partitions)
-        theirs = messages.split(question.roots, merkle.HASH_BYTES)
-        if len(theirs) != len(partitions):
-            raise ProtocolError(f"{len(theirs)} roots for {len(partitions)} partitions")
-        if question.layout != self._begin().layout:
+    def _flags(self, request: messages.Roots) -> messages.Flags:
+        partitions = _numbers(request.partitions, 2, messages.PARTITIONS_MAX, self._trees.partitions)
+        peer_roots = messages.split(request.roots, merkle.HASH_BYTES)
+        if len(peer_roots) != len(partitions):
+            raise ProtocolError(f"{len(peer_roots)} roots for {len(partitions)} partitions")
+        if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
-        ours = messages.split(self._trees.roots(question.n, messages.pack(partitions, 4)), merkle.HASH_BYTES)
+        local_roots = messages.split(
+            self._trees.roots(request.n, messages.pack(partitions, 4)), merkle.HASH_BYTES
+        )
         flags = [
-            int(mine != root) if self._trees.are_built else messages.UNBUILT
-            for mine, root in zip(ours, theirs, strict=True)
+            int(local_root != root) if self._trees.are_built else messages.UNBUILT
+            for local_root, root in zip(local_roots, peer_roots, strict=True)
         ]
         damaged = self._holdings.unreadable_partitions()
         return messages.Flags("", bytes(flags), messages.pack([p for p in partitions if p in damaged], 2))
 
-    def _children(self, question: messages.Nodes) -> messages.Children:
-        shape = self._trees.tree(question.n, 0)
-        if not 0 <= question.level < shape.depth:
-            raise ProtocolError(f"trees have no inner nodes on level {question.level}")
-        width = shape.width(question.level)
-        nodes = _numbers(question.nodes, 4, messages.NODES_MAX, width * self._trees.partitions)
+    def _children(self, request: messages.Nodes) -> messages.Children:
+        shape = self._trees.tree(request.n, 0)
+        if not 0 <= request.level < shape.depth:
+            raise ProtocolError(f"trees have no inner nodes on level {request.level}")
+        width = shape.width(request.level)
+        nodes = _numbers(request.nodes, 4, messages.NODES_MAX, width * self._trees.partitions)
         hashes: list[bytes] = []
         unbuilt: list[int] = []
         for partition, group in groupby(nodes, lambda node: node // width):
             if self._trees.are_built:
                 wanted = messages.pack([node % width for node in group], 4)
-                hashes.append(self._trees.tree(question.n, partition).children(question.level, wanted))
+                hashes.append(self._trees.tree(request.n, partition).children(request.level, wanted))
             else:
                 unbuilt.append(partition)
         return messages.Children(b"".join(hashes), messages.pack(unbuilt, 2))
 
-    def _items(self, question: messages.Sets) -> messages.Items:
-        digests = messages.split(question.digests, DIGEST_BYTES)
-        ours, theirs = messages.unpack(question.ours, 8), messages.unpack(question.theirs, 8)
-        if not 1 <= len(digests) <= messages.SETS_KEYS_MAX or not len(digests) == len(ours) == len(theirs):
-            raise ProtocolError(f"{len(digests)} keys, {len(ours)} and {len(theirs)} fingerprints")
+    def _items(self, request: messages.Sets) -> messages.Items:
+        """Return the local version sets that differ from the peer's, up to a page of bytes."""
+        digests = messages.split(request.digests, DIGEST_BYTES)
+        peer_fingerprints, listed_fingerprints = (
+            messages.unpack(request.ours, 8),
+            messages.unpack(request.theirs, 8),
+        )
+        if not 1 <= len(digests) <= messages.SETS_KEYS_MAX or not len(digests) == len(
+            peer_fingerprints
+        ) == len(listed_fingerprints):
+            raise ProtocolError(
+                f"{len(digests)} keys, {len(peer_fingerprints)} and {len(listed_fingerprints)} fingerprints"
+            )
         status = bytearray()
         sets: list[tuple[bytes, bytes]] = []
         bytes_left, oversized = messages.PAGE_BYTES_MAX, 0
-        for digest, their_fingerprint, listed in zip(digests, ours, theirs, strict=True):
-            held = self._holdings.look(digest)
-            bytes_left -= len(held.whole)
+        for digest, their_fingerprint, listed in zip(
+            digests, peer_fingerprints, listed_fingerprints, strict=True
+        ):
+            local = self._holdings.look(digest)
+            bytes_left -= len(local.whole)
             if bytes_left < 0 and status:
                 break
-            if held.stored is None:
+            if local.stored is None:
                 status.append(messages.UNREADABLE)
-            elif versions.fingerprint(digest, held.stored) == their_fingerprint:
+            elif versions.fingerprint(digest, local.stored) == their_fingerprint:
                 status.append(messages.EQUAL)
-            elif not self._holdings.oversized.fits((digest, held.name, held.whole)):
+            elif not self._holdings.oversized.fits((digest, local.name, local.whole)):
                 status.append(messages.UNREADABLE)
                 oversized += 1
             else:
-                status.append(messages.DIFFERENT if held.listed == listed else messages.MOVED)
-                sets.append((held.name, held.whole))
+                status.append(messages.DIFFERENT if local.listed == listed else messages.MOVED)
+                sets.append((local.name, local.whole))
         return messages.Items(bytes(status), sets, oversized)
 
-    def _compare(self, question: messages.Same) -> messages.Flags:
-        count = len(question.digests) // DIGEST_BYTES
-        if not 1 <= count <= messages.SAME_KEYS_MAX or len(question.fingerprints) != 8 * count:
-            raise ProtocolError(f"{count} keys and {len(question.fingerprints)} bytes of fingerprints")
-        if question.layout != self._begin().layout:
+    def _compare(self, request: messages.Same) -> messages.Flags:
+        """Check for each key whether the local version set has the peer's fingerprint."""
+        count = len(request.digests) // DIGEST_BYTES
+        if not 1 <= count <= messages.SAME_KEYS_MAX or len(request.fingerprints) != 8 * count:
+            raise ProtocolError(f"{count} keys and {len(request.fingerprints)} bytes of fingerprints")
+        if request.layout != self._begin().layout:
             return messages.Flags(_OTHER_LAYOUT, b"")
-        stored = self._holdings.engine.read_batch(count, question.digests, messages.PAGE_BYTES_MAX)
-        compared = replica.compare_batch(stored.taken, question.digests, question.fingerprints, *stored[1:])
+        stored = self._holdings.engine.read_batch(count, request.digests, messages.PAGE_BYTES_MAX)
+        compared = replica.compare_batch(stored.taken, request.digests, request.fingerprints, *stored[1:])
         return messages.Flags("", bytes(compared.status))
 
 

@@ -1,21 +1,31 @@
-"""The asking side of an exchange (Dynamo 4.7). For each N that either node has keys of::
+"""Anti-entropy with Merkle trees (Dynamo 4.7): the initiator's side of one *exchange* with a peer.
 
-    roots of the shared partitions  ->  different ones      all that happens between equal replicas
-    a pause, and once more
-    nodes, level by level           ->  leaves              32 partitions at a time
-    a sample of the keys            ->  whole partitions by pages, if one side lacks much
-    keys in these leaves            ->  digests that differ
-    a pause, and once more
-    version sets of these digests   ->  merged here, and what is newer here pushed there
+An exchange finds the keys on which two replicas differ, and repairs both. ``exchange_rounds.py`` schedules
+exchanges, and rebalancing uses them to verify a copy. The initiator sends every request
+(``exchange_messages.py``), and the peer answers statelessly (``exchange_answers.py``).
 
-Each comparison is repeated after a pause, because most differences are writes in flight. A key is repaired if
-it differs both times, and at least one side has not changed. If both sides have changed, clients are writing
-the key.
+A node has one tree per partition and replication factor N. After ``Begin`` has checked that both nodes have
+the same layout and buckets, these steps run for each N of which either node has keys::
+
+    request   compares                        yields
+    Roots     roots of the shared partitions  partitions that differ; equal replicas stop here
+    Roots     those roots, after a pause      partitions that still differ
+    Nodes     tree nodes, level by level      leaves that differ, for 32 partitions at a time
+    Keys      a sample of the keys            a bulk copy of whole partitions, if one side lacks many
+    Keys      fingerprints in those leaves    digests that differ (the *candidates*)
+    Sets      the candidates, after a pause   the peer's version sets, which are merged locally
+
+The initiator then pushes the version sets that the peer lacks.
+
+Comparisons are repeated after a pause because most differences are writes in flight. A key is repaired if it
+differs both times and at least one side has not changed. If both sides have changed, clients are writing the
+key. Such a key is called *moving*, and is skipped.
+
+With ``merge_moving``, moving keys are merged too. A node that is to become a replica needs that, because it
+must end up with everything that the peer has, however busy a key is. So does a round that a tombstone purge
+proof waits for.
 
 Every step is bounded, and no state outlasts an exchange. The next exchange finds any remaining difference.
-
-A node that is to become a replica merges keys that are being written to as well: it must end up with all that
-the peer has, however busy a key is. So does a round that a proof of deletes waits for.
 """
 
 from __future__ import annotations
@@ -40,16 +50,18 @@ from sadik.node.repair.holdings import ExchangeStore, LocalKey
 from sadik.storage.engine import DIGEST_BYTES
 
 CANDIDATES_MAX: Final = 32768
-"""The most differing keys that are gathered before a pause: 5 MiB, and 31 pauses for 1 M keys.
-"""
+"""The most differing keys collected before a pause. They take 5 MiB, and 1 M keys need 31 pauses."""
 _FLUSH_WAIT_MS: Final = 5000
 _MUCH: Final = 1 / 8
-"""A replica that lacks this share of some partitions gets them whole. A key in a page takes a twentieth of
-the time of a single repair, but pages also carry the values that the replica has."""
+"""A replica that lacks this fraction of some partitions' keys gets these partitions in bulk.
+
+A key in a bulk page takes a twentieth of the time of an individual repair, but pages also carry the values
+that the replica already has.
+"""
 
 
 class PageCopier(Protocol):
-    """Merges all of the peer's records of some partitions here, or all of this node's there."""
+    """Copies whole partitions in pages: ``fetch`` from the peer to this node, ``send`` the other way."""
 
     async def fetch(self, n: Copies, partitions: Sequence[int]) -> None: ...
 
@@ -57,10 +69,11 @@ class PageCopier(Protocol):
 
 
 class _ListedKeys(NamedTuple):
-    """One page of the keys in some leaves, from both sides.
+    """The comparison of both nodes' key listings for one page of some leaves.
 
     Attributes:
-        differing: Digests, with both sides' fingerprints.
+        total: The number of keys that either node has listed.
+        differing: (digest, local fingerprint, peer's fingerprint); 0 for a key that is not listed.
         last: The digest up to which the page is complete; empty in the last page.
     """
 
@@ -79,9 +92,9 @@ class ExchangeProgress:
     keys_compared: int = 0  # Listed on either side, in leaves that differ.
     keys_moving: int = 0  # Differed, and were left out because they were being written to.
     keys_repaired: int = 0  # Changed here or there.
-    keys_unreadable: int = 0  # Could be read at neither side that has them.
+    keys_unreadable: int = 0  # Unreadable on both nodes.
     keys_given_up: int = 0  # Could not be read here, and no other replica has them.
-    keys_refused: int = 0  # The merge was refused, or the set fits into no message.
+    keys_refused: int = 0  # The merge was refused, or the version set exceeds a message.
     bytes_sent: int = 0
     bytes_received: int = 0
 
@@ -90,15 +103,15 @@ class MerkleComparison:
     """One Merkle comparison with one peer, which repairs the differences on both sides.
 
     Args:
-        begin: The question that opens it.
-        shared: The partitions that both nodes are primaries of, for buckets of property n; ascending.
-        progress: Gets the counts of this comparison.
-        call: Sends the peer an EXCHANGE call; gives the reply's payload.
-        push: Has the peer merge version sets; gives a status for each, 0 where it has the set durably.
+        begin: The request that opens the exchange.
+        shared: Returns the partitions that both nodes are primaries of for a given N, ascending.
+        progress: Accumulates the counts of this comparison.
+        call: Sends the peer an EXCHANGE call, and returns the reply's payload.
+        push: Sends the peer version sets to merge. Returns a status for each, 0 if it is durable there.
         pause: Waits long enough for writes in flight to arrive.
-        merge_moving: Merge also those keys that both sides are writing to.
-        pages: None repairs all keys one by one.
-        descends: Begin with the last partitions. If both nodes ask at once, each then does one half.
+        merge_moving: Also merge the keys that are being written on both nodes.
+        pages: Copies partitions in bulk. With None, all keys are repaired individually.
+        descends: Begin with the last partitions. If both nodes initiate at once, each then does one half.
     Attributes:
         covered: For the last N compared, the partitions in which this node now has all that the peer had at
             the beginning. Unbuilt partitions are left out, and so are those with an unreadable or refused
@@ -120,7 +133,7 @@ class MerkleComparison:
         descends: bool = False,
     ) -> None:
         self._pages, self._descends = pages, descends
-        # The numbers of keys that single repairs have changed here, and at the peer.
+        # The numbers of keys that individual repairs have changed on this node, and on the peer.
         self._fetched = self._sent = 0
         self._holdings = holdings
         self._trees = holdings.trees
@@ -189,7 +202,7 @@ class MerkleComparison:
         self.covered |= set(differing) - self._missed
 
     async def _find_different(self, n: Copies, partitions: Sequence[int]) -> list[int]:
-        """Partitions that have another root at the peer; those that are equal or unbuilt are done."""
+        """Return the partitions whose root differs at the peer. Equal and unbuilt ones count as done."""
         different: list[int] = []
         for part in _parts(partitions, messages.PARTITIONS_MAX):
             flags = await self._ask_roots(n, part)
@@ -203,8 +216,8 @@ class MerkleComparison:
     async def _ask_roots(self, n: Copies, partitions: Sequence[int]) -> bytes:
         """Compare the roots of some partitions, and note those in which the peer has unreadable records."""
         roots = self._trees.roots(n, messages.pack(partitions, 4))
-        question = messages.Roots(self._begin.layout, n, messages.pack(partitions, 2), roots)
-        reply = await messages.ask(self._call, question, messages.Flags)
+        request = messages.Roots(self._begin.layout, n, messages.pack(partitions, 2), roots)
+        reply = await messages.ask(self._call, request, messages.Flags)
         if len(reply.flags) != len(partitions) or max(reply.flags) > messages.UNBUILT:
             raise ProtocolError(f"no flags of {len(partitions)} partitions: {reply.flags[:32]!r}")
         self._missed.update(messages.unpack(reply.unreadable, 2))
@@ -215,7 +228,7 @@ class MerkleComparison:
         self._progress.partitions_done += unbuilt
 
     async def _descend(self, n: Copies, partitions: Sequence[int]) -> list[int]:
-        """The leaves in which some partitions differ, numbered over all partitions."""
+        """Descend the trees of some partitions, and return the differing leaves by global number."""
         await wait_for_flushes(self._trees)
         built = partitions if self._trees.are_built else []
         self._missed.update(set(partitions) - set(built))
@@ -232,8 +245,8 @@ class MerkleComparison:
             ]
             if not nodes:
                 return []
-            question = messages.Nodes(n, level, messages.pack(nodes, 4))
-            reply = await messages.ask(self._call, question, messages.Children)
+            request = messages.Nodes(n, level, messages.pack(nodes, 4))
+            reply = await messages.ask(self._call, request, messages.Children)
             for partition in messages.unpack(reply.unbuilt, 2):
                 if differing.pop(partition, None) is None:
                     raise ProtocolError(f"partition {partition} is said to be unbuilt, and was not asked for")
@@ -255,9 +268,10 @@ class MerkleComparison:
         ]
 
     async def _refill(self, pages: PageCopier, n: Copies, leaves: list[int]) -> list[int]:
-        """Copy whole partitions if a sample shows that one side lacks much. Returns the remaining leaves.
+        """Copy partitions in bulk if a sample shows that one side lacks many keys.
 
-        The sample is repaired, because keys also differ by garbage that only one side has collected.
+        Returns the leaves that still have to be compared key by key. The sample is repaired and only actual
+        changes are counted, because keys also differ by garbage that only one side has collected.
         """
         bits, trees = self._trees.leaf_bits, self._trees
         shares = {
@@ -265,22 +279,22 @@ class MerkleComparison:
             for partition, count in Counter([leaf >> bits for leaf in leaves]).items()
         }
         dense = {partition: share for partition, share in shares.items() if share >= _MUCH}
-        if not (sampled := [one for one in leaves if one >> bits in dense][: messages.LEAVES_MAX]):
+        if not (sampled := [leaf for leaf in leaves if leaf >> bits in dense][: messages.LEAVES_MAX]):
             return leaves
         sample = await self._list(n, sampled, b"")
         if not sample.last:
             await self._gather(sample)
             return sorted({*leaves}.difference(sampled))
-        # The sample has only leaves that differ.
-        much = _MUCH * max(sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX)
-        if len(sample.differing) < much:
+        # The sample has only differing leaves, so scale its key count up to the whole partitions.
+        threshold = _MUCH * max(sample.total * len(dense) / sum(dense.values()), messages.PAGE_KEYS_MAX)
+        if len(sample.differing) < threshold:
             return leaves
         self._fetched = self._sent = 0
         await self._repair(sample.differing)
         self._progress.keys_compared += sample.total
-        if self._fetched >= much:
+        if self._fetched >= threshold:
             await pages.fetch(n, [*dense])
-        if self._sent >= much:
+        if self._sent >= threshold:
             await pages.send(n, [*dense])
         return await self._descend(n, [*shares])
 
@@ -299,18 +313,18 @@ class MerkleComparison:
             await self._repair_candidates()
 
     async def _list(self, n: Copies, leaves: Sequence[int], after: bytes) -> _ListedKeys:
-        question = messages.Keys(n, messages.pack(leaves, 4), after)
-        reply = await messages.ask(self._call, question, messages.Listing)
-        theirs = read_page(reply, leaves, after, self._holdings.bits)
+        request = messages.Keys(n, messages.pack(leaves, 4), after)
+        reply = await messages.ask(self._call, request, messages.Listing)
+        peer_keys = read_page(reply, leaves, after, self._holdings.bits)
         listing = self._holdings.list_keys(n, leaves, after)
-        ours = read_listing(listing)
+        local_keys = read_listing(listing)
         # The two pages may end at different digests. Compare only the common range.
         last = min(listing.last or LAST_DIGEST, reply.last or LAST_DIGEST)
-        keys = sorted([key for key in ours.keys() | theirs.keys() if key <= last])
-        differing = [key for key in keys if ours.get(key) != theirs.get(key)]
+        keys = sorted([key for key in local_keys.keys() | peer_keys.keys() if key <= last])
+        differing = [key for key in keys if local_keys.get(key) != peer_keys.get(key)]
         return _ListedKeys(
             len(keys),
-            [(key, ours.get(key, 0), theirs.get(key, 0)) for key in differing],
+            [(key, local_keys.get(key, 0), peer_keys.get(key, 0)) for key in differing],
             last if listing.last or reply.last else b"",
         )
 
@@ -322,50 +336,55 @@ class MerkleComparison:
         await self._repair(candidates)
 
     async def _repair(self, candidates: list[tuple[bytes, int, int]]) -> None:
+        """Fetch the peer's version sets of the candidates, a request at a time, and reconcile them."""
         while candidates:
-            ours: list[LocalKey] = []
+            local_keys: list[LocalKey] = []
             size = 0
-            while len(ours) < min(len(candidates), messages.SETS_KEYS_MAX) and size < messages.PAGE_BYTES_MAX:
-                ours.append(self._holdings.look(candidates[len(ours)][0]))
-                size += len(ours[-1].whole)
-            part = candidates[: len(ours)]
+            while (
+                len(local_keys) < min(len(candidates), messages.SETS_KEYS_MAX)
+                and size < messages.PAGE_BYTES_MAX
+            ):
+                local_keys.append(self._holdings.look(candidates[len(local_keys)][0]))
+                size += len(local_keys[-1].whole)
+            part = candidates[: len(local_keys)]
             keys = [key for key, _, _ in part]
             fingerprints = [
-                versions.fingerprint(k, held.stored or b"") for k, held in zip(keys, ours, strict=True)
+                versions.fingerprint(k, local.stored or b"")
+                for k, local in zip(keys, local_keys, strict=True)
             ]
-            listed = messages.pack([theirs for _, _, theirs in part], 8)
-            question = messages.Sets(b"".join(keys), messages.pack(fingerprints, 8), listed)
-            reply = await messages.ask(self._call, question, messages.Items)
+            listed = messages.pack([peer_fingerprint for _, _, peer_fingerprint in part], 8)
+            request = messages.Sets(b"".join(keys), messages.pack(fingerprints, 8), listed)
+            reply = await messages.ask(self._call, request, messages.Items)
             if not 1 <= len(reply.status) <= len(part):
                 raise ProtocolError(f"{len(reply.status)} answers for {len(part)} keys")
             self._progress.keys_refused += reply.oversized
-            await self._reconcile(part, ours, read_items(keys, reply, self._holdings))
+            await self._reconcile(part, local_keys, read_items(keys, reply, self._holdings))
             candidates = candidates[len(reply.status) :]
 
     async def _reconcile(
         self,
         part: Sequence[tuple[bytes, int, int]],
-        ours: Sequence[LocalKey],
-        found: Sequence[LocalKey | None],
+        local_keys: Sequence[LocalKey],
+        peer_keys: Sequence[LocalKey | None],
     ) -> None:
         """Merge the peer's version sets of some keys, and then push those that the peer lacks."""
-        standing: dict[bytes, LocalKey] = {}
+        to_repair: dict[bytes, LocalKey] = {}
         incoming: list[Item] = []
         moving: set[bytes] = set()
-        for (key, listed, _), held, theirs in zip(part, ours, found, strict=False):
-            if theirs is None:
+        for (key, listed, _), local, remote in zip(part, local_keys, peer_keys, strict=False):
+            if remote is None:
                 continue
-            if theirs.is_moved and held.listed != listed:
+            if remote.is_moved and local.listed != listed:
                 moving.add(key)
                 if not self._merge_moving:
                     self._progress.keys_moving += 1
                     self._missed.add(self._trees.partition_of(key))
                     continue
-            if theirs.stored is None:
+            if remote.stored is None:
                 self._missed.add(self._trees.partition_of(key))
-            standing[key] = theirs
-            if theirs.whole and theirs.stored != held.stored:
-                incoming.append((key, theirs.name, theirs.whole))
+            to_repair[key] = remote
+            if remote.whole and remote.stored != local.stored:
+                incoming.append((key, remote.name, remote.whole))
         repaired: set[bytes] = set()
         if incoming:
             statuses = self._holdings.merge(incoming)
@@ -375,12 +394,12 @@ class MerkleComparison:
                 if status > replica.KNOWN:
                     self._missed.add(self._trees.partition_of(key))
         outgoing: list[Item] = []
-        for key, theirs in standing.items():
-            held = self._holdings.look(key)
-            if held.stored is None and theirs.stored is None:
+        for key, remote in to_repair.items():
+            local = self._holdings.look(key)
+            if local.stored is None and remote.stored is None:
                 self._progress.keys_unreadable += 1
-            elif held.whole and not self._holdings.is_matched(held, theirs.stored):
-                outgoing.append((key, held.name, held.whole))
+            elif local.whole and not self._holdings.is_matched(local, remote.stored):
+                outgoing.append((key, local.name, local.whole))
         for items in _packets(outgoing):
             sent = self._count(items, await self._holdings.oversized.send(self._push, items))
             self._sent += len(sent - moving)
@@ -394,7 +413,10 @@ class MerkleComparison:
 
 
 async def wait_for_flushes(trees: Trees) -> None:
-    """Wait until flushed keys have left the trees. Otherwise frequent flushes would spoil every round."""
+    """Wait until the keys of flushed buckets have left the trees.
+
+    Otherwise frequent bucket flushes would leave every round incomplete.
+    """
     if trees.leaving:
         await until(lambda: not trees.leaving, _FLUSH_WAIT_MS)
 
@@ -405,7 +427,7 @@ def _parts(numbers: Sequence[int], size: int) -> Iterator[Sequence[int]]:
 
 
 def _packets(items: Sequence[Item]) -> Iterator[list[Item]]:
-    """Items in packets of bounded bytes; one that is too big goes alone."""
+    """Group items into packets of at most ``PAGE_BYTES_MAX``. A larger item gets its own packet."""
     packet: list[Item] = []
     size = 0
     for item in items:
@@ -431,7 +453,10 @@ def read_listing(listing: messages.Listing) -> dict[bytes, int]:
 
 
 def read_page(reply: messages.Listing, leaves: Sequence[int], after: bytes, bits: int) -> dict[bytes, int]:
-    """A peer's answer to ``Keys`` as fingerprints by digest; ``bits`` are those of a leaf's number."""
+    """Validate a peer's reply to ``Keys``, and return its fingerprints by digest.
+
+    ``bits`` is the number of leading bits of a digest that form its global leaf number.
+    """
     fingerprints = read_listing(reply)
     if reply.last and (len(reply.last) != DIGEST_BYTES or reply.last <= after):
         raise ProtocolError("a page of keys that does not go on")
@@ -447,24 +472,27 @@ def read_items(
     keys: Sequence[bytes], reply: messages.Items, holdings: ExchangeStore
 ) -> list[LocalKey | None]:
     """Check the reply to ``Sets``, and return the peer's keys. None stands for an equal key."""
-    given = iter(reply.sets)
-    found: list[LocalKey | None] = []
+    version_sets = iter(reply.sets)
+    peer_keys: list[LocalKey | None] = []
     for key, status in zip(keys, reply.status, strict=False):
         if status == messages.EQUAL:
-            found.append(None)
+            peer_keys.append(None)
         elif status == messages.UNREADABLE:
-            found.append(LocalKey(b"", None))
-        elif status in (messages.DIFFERENT, messages.MOVED) and (one := next(given, None)) is not None:
-            name, whole = one
+            peer_keys.append(LocalKey(b"", None))
+        elif (
+            status in (messages.DIFFERENT, messages.MOVED)
+            and (named_set := next(version_sets, None)) is not None
+        ):
+            name, whole = named_set
             if whole:
                 _check_set(key, name, whole, holdings.hasher)
             stored = holdings.without_forgotten(name, whole, False) if whole else b""
-            found.append(LocalKey(name, stored, whole=whole, is_moved=status == messages.MOVED))
+            peer_keys.append(LocalKey(name, stored, whole=whole, is_moved=status == messages.MOVED))
         else:
             raise ProtocolError(f"a key of status {status}, or without its version set")
-    if next(given, None) is not None:
+    if next(version_sets, None) is not None:
         raise ProtocolError("more version sets than keys that differ")
-    return found
+    return peer_keys
 
 
 def _check_set(key: bytes, name: bytes, stored: bytes, hasher: Hasher | None) -> None:

@@ -1,19 +1,20 @@
-"""The payloads of EXCHANGE calls, in which two nodes compare what they hold, and their limits.
+"""The messages of an anti-entropy exchange (the payloads of EXCHANGE calls), and their size limits.
 
-One node asks, the other answers and remembers nothing. Numbers in packed fields are little-endian, digests 16
-bytes, fingerprints uint64. Nodes and leaves of a tree are numbered over all partitions: ``partition *
-width(level) + node``, so a leaf's number is the first bits of its keys' digests. A question is MessagePack
-``[tag, fields...]``.
+The initiator (``exchange_comparison.py``) sends requests, and the responder (``exchange_answers.py``) replies
+without keeping state. A request is MessagePack ``[tag, fields...]``. Numbers in packed fields are
+little-endian, digests have 16 bytes, and fingerprints (hashes of version sets) are uint64. Tree nodes and
+leaves are numbered over all partitions, as ``partition * width(level) + node``, so a leaf's number is the
+leading bits of its keys' digests.
 
 =========  ===========================================  =====================================================
-question   asks                                         answer
+request    asks                                         reply
 =========  ===========================================  =====================================================
-Begin      may we compare?                              Begun: why not, or each N that has keys
-Roots      are these roots yours?                       Flags: for each partition equal, different, unbuilt
+Begin      can the two nodes be compared?               Begun: why not, or each N that has keys
+Roots      does the responder have these roots?         Flags: for each partition equal, different, unbuilt
 Nodes      the children of these nodes of the trees     Children
 Keys       the keys in these leaves                     Listing: a page of digests and fingerprints
-Sets       have these keys changed? what are they now?  Items: for each key how it is, and its version set
-Same       do you hold the same of these keys?          Flags: for each key
+Sets       have these keys changed? what are they now?  Items: for each key its status, and its version set
+Same       do these keys have these fingerprints?       Flags: for each key
 =========  ===========================================  =====================================================
 """
 
@@ -32,20 +33,20 @@ from sadik.kernels.buffers import Buffer
 from sadik.members.copies import COPIES_MAX
 
 PARTITIONS_MAX: Final = 128
-"""The most roots in a question. Under load all are stale, and rehashing 128 trees takes 2 ms."""
+"""The most roots in a request. Under load all roots are stale, and rehashing 128 trees takes 2 ms."""
 GROUP_PARTITIONS_MAX: Final = 32
 """The most partitions whose trees are descended together."""
 NODES_MAX: Final = 1024
-"""The most inner tree nodes in a question. That covers a group of partitions, in answers of 512 KiB."""
+"""The most inner tree nodes in a request. That covers a group of partitions, in replies of 512 KiB."""
 LEAVES_MAX: Final = 1024
 PAGE_KEYS_MAX: Final = 256
 """The most keys in a listing, which takes 1 to 2 ms. Each call of the engine counts as a key, too."""
 PAGE_BYTES_MAX: Final = 1 << 20
-"""Bytes of version sets that are read for a listing or sent in an answer; a greater set travels alone."""
+"""The most bytes of version sets read for a listing or sent in a reply. A larger set is sent alone."""
 SETS_KEYS_MAX: Final = 64
 SAME_KEYS_MAX: Final = 1024
 
-# States of a partition, or of a key, at the node that answers.
+# The status of a partition or key at the responder.
 EQUAL: Final = 0
 DIFFERENT: Final = 1
 UNBUILT: Final = 2  # The partition's trees are still being built.
@@ -60,7 +61,12 @@ OTHER_FACTS: Final = "the two nodes know different buckets at the moment"
 
 
 class Begin(Packed, tag=1, frozen=True):
-    """Opens a comparison. ``facts`` is a digest of the buckets with their properties and flushes."""
+    """Opens an exchange. The responder refuses unless both fields equal its own.
+
+    Attributes:
+        layout: The sender's ``Layout.mark``.
+        facts: A digest of the bucket metadata: all buckets with their properties and flush timestamps.
+    """
 
     layout: int
     facts: bytes
@@ -92,7 +98,13 @@ class Keys(Packed, tag=4, frozen=True):
 
 
 class Sets(Packed, tag=5, frozen=True):
-    """Asks for the sets that differ from the fingerprints ``ours``. ``theirs`` are from the listing."""
+    """Asks for the responder's version sets of those ``digests`` on which the two nodes differ.
+
+    Attributes:
+        ours: The sender's current fingerprint of each key, without collectable garbage.
+        theirs: The responder's fingerprint of each key in its earlier ``Listing``. A key that has changed
+            since then is reported as MOVED.
+    """
 
     digests: bytes
     ours: bytes
@@ -152,11 +164,12 @@ class Listing(Packed, frozen=True):
 
 
 class Items(Packed, frozen=True):
-    """The reply to ``Sets``: the state of the first requested keys, of one at least.
+    """The reply to ``Sets``. It covers a prefix of the requested keys, and at least one.
 
-    status: uint8 each: EQUAL, DIFFERENT, MOVED or UNREADABLE. sets: (name, version set) of those that are
-    DIFFERENT or MOVED; both empty where nothing is stored. oversized: The keys that are UNREADABLE only
-    because their sets fit into no message.
+    Attributes:
+        status: uint8 each: EQUAL, DIFFERENT, MOVED or UNREADABLE.
+        sets: (name, version set) of each DIFFERENT or MOVED key; both empty if nothing is stored.
+        oversized: The number of keys that are UNREADABLE only because their sets exceed a message.
     """
 
     status: bytes
@@ -166,14 +179,14 @@ class Items(Packed, frozen=True):
 
 Reply = TypeVar("Reply", Begun, Flags, Children, Listing, Items)
 Call = Callable[[bytes], Awaitable[bytes]]
-"""Sends a node an EXCHANGE call; gives the reply's payload."""
+"""Sends a node an EXCHANGE call, and returns the reply's payload."""
 
 
 async def ask(call: Call, question: Question, kind: type[Reply]) -> Reply:
-    """Send a question, and decode its reply.
+    """Send a request, and decode its reply.
 
     Raises:
-        Unavailable: The node refuses to be compared with now, or does not answer.
+        Unavailable: The peer refuses the comparison for now, or does not respond.
         ProtocolError: The reply is malformed. The caller checks the values of its fields.
     """
     reply = decoded(await call(encode(question)), kind)
@@ -183,12 +196,12 @@ async def ask(call: Call, question: Question, kind: type[Reply]) -> Reply:
 
 
 def decode_question(payload: Buffer) -> Question:
-    """Decode a question, or raise ``ProtocolError``. The caller checks the values of its fields."""
+    """Decode a request, or raise ``ProtocolError``. The caller checks the values of its fields."""
     try:
-        question: Question = _QUESTIONS.decode(payload)
+        request: Question = _QUESTIONS.decode(payload)
     except DECODE_ERRORS as error:
         raise ProtocolError(f"not a question of an exchange: {error}") from error
-    return question
+    return request
 
 
 def split(packed: bytes, size: int) -> list[bytes]:

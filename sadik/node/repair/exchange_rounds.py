@@ -1,10 +1,22 @@
-"""Anti-entropy (Dynamo 4.7): rounds in which this node compares with others, on a timer and on request.
+"""The anti-entropy scheduler (Dynamo 4.7), which runs rounds on a timer and on request.
 
-In a periodic round the node with the smaller id asks, so each pair compares once. Between two sites only one
-replica of each compares, and the others get the differences from their neighbours. A node compares with all
-others if an operator asks, if its engine may have lost data, or if it has lost hints.
+An *exchange* is one Merkle tree comparison with one peer (``exchange_comparison.py``). A *round* is a
+sequence of exchanges, nearest site first, followed by the repair of this node's unreadable records. This
+module also receives the peers' exchange requests, and passes them to ``exchange_answers.py``.
 
-All messages use the bulk lane. Both sides rest before each message, so that clients come first.
+* In a periodic round the node with the smaller id initiates, so each pair compares once. Between two sites
+  only one replica of each site compares a partition. The others get the differences from the replicas in
+  their own site.
+* A round includes all peers if an operator requests it, if the engine may have lost data, or if hints were
+  lost.
+
+A node can lack data in three ways. Each ends only after an error-free round with all peers:
+
+* It is *empty*: it started without the data that the layout assigns to it.
+* It has a *gap*: it has removed records of a bucket that it should hold.
+* Its engine is ``in_doubt``: a region of the log is unreadable, so any key may be missing or stale.
+
+All messages use the bulk lane. Both sides are throttled before each message, so that clients come first.
 """
 
 from __future__ import annotations
@@ -54,7 +66,7 @@ CALL_TIMEOUT_MS: Final = 10_000
 ERRORS_KEPT: Final = 8
 _BEGINS_MAX: Final = 3
 _REPEAT_S: Final = 15
-"""``compare_with_live`` begins no further round after this time, so that its caller gets an answer."""
+"""``compare_with_live`` starts no further round after this time, so that its caller gets a result."""
 _LOSSES_CHECK_MS: Final = 60_000
 """The interval between two checks for lost hints, if periodic rounds are switched off."""
 
@@ -68,35 +80,38 @@ _GAP_MS: Final = 10_000
 class ExchangeStatistics:
     """A snapshot of one node's anti-entropy rounds."""
 
-    running: bool  # A round goes on, or is about to.
+    running: bool  # A round is running or requested.
     peer: str  # The node that is compared with at the moment, or empty.
     round: ExchangeProgress  # The counts of the current or last round.
     total: ExchangeProgress  # Since the start.
     rounds: int  # Finished.
     exchanges: int  # An exchange is the part of a round with one peer.
-    failures: int  # Exchanges that broke off.
+    failures: int  # Exchanges that have failed.
     errors: tuple[str, ...]  # The first few reasons why this round's exchanges have failed.
 
 
 class Exchanges(BackgroundWorker):
-    """Runs this node's rounds of anti-entropy after ``start``, and answers other nodes at any time.
+    """Runs this node's anti-entropy rounds after ``start``, and answers its peers at any time.
 
     Args:
-        push: Has a node merge items, for a reason; a status for each, 0 where it has it durably.
-        interval_ms: Mean length of the wait between two rounds; 0: only on request, and after losses.
-        secure: Returns once all present data is on disk.
+        push: Sends a node items to merge, with a reason from ``pushes.REASONS``. Returns a status for each, 0
+            if it is durable there.
+        interval_ms: The mean wait between two rounds. With 0, rounds run only on request and after losses.
+        secure: Returns once all current data is on disk.
         copies: As in ``UnreadableRecords``.
-        facts: As in ``Begin``: nodes whose facts differ are not compared.
-        hints: Periodic rounds skip the nodes that hints wait for.
+        facts: Returns the digest of the bucket metadata. Nodes whose digests differ are not compared.
+        hints: Periodic rounds skip the nodes for which hints are waiting.
         pause_ms: The pause before a difference is checked again.
     Attributes:
-        whole_rounds: Rounds that have compared everything with every other node.
+        whole_rounds: The count of rounds that have compared everything with every other node.
         rounds_begun: The number of the last round that has begun.
-        last_complete: The number of the last round that has skipped no key or live node of this node's part.
-        last_with_live: The number of the last round that has compared everything with every node that is up.
+        last_complete: The number of the last round that has skipped no key, and no live peer with which this
+            node has to initiate.
+        last_with_live: The number of the last round that has compared everything with every live node.
         merges_moving: Rounds also merge the keys that clients are writing to.
-        end_doubt: Gives up the regions that the engine cannot read.
-        refill: Makes the copier of pages for one exchange (``rebalancing/refills.py``), if there may be one.
+        end_doubt: Makes the engine accept the loss of the log regions that it cannot read.
+        refill: Returns the bulk copier for one exchange (``rebalancing/refills.py``), or None if bulk copying
+            is not allowed.
         on_empty: Called with each new value of ``is_empty``.
     """
 
@@ -155,14 +170,14 @@ class Exchanges(BackgroundWorker):
         peers.serve(Kind.EXCHANGE, self._answer)
 
     def on_view(self, view: View) -> None:
-        """Take a new view. An exchange under an older layout is aborted."""
+        """Adopt a new view of the cluster. An exchange under an older layout is aborted."""
         self._view = view
 
     @property
     def is_empty(self) -> bool:
-        """Whether this node has begun without the data that the layout gives it.
+        """Whether this node has started without the data that the layout assigns to it.
 
-        It compares itself with all others until one round has brought everything.
+        Such a node runs anti-entropy with all peers until one round has fetched everything.
         """
         return self._is_empty
 
@@ -191,7 +206,10 @@ class Exchanges(BackgroundWorker):
         return self._gap_buckets.isdisjoint(buckets) and not (self.is_empty or self._holdings.engine.in_doubt)
 
     def note_gap(self, bucket: bytes) -> None:
-        """This node has removed records that it should hold. It is behind until a round has brought them."""
+        """Note that this node has removed records of a bucket that it should hold.
+
+        The node counts as incomplete until a round has fetched them again.
+        """
         self._gaps += 1
         self._gap_buckets.add(bucket)
         self._wake.set()
@@ -252,17 +270,22 @@ class Exchanges(BackgroundWorker):
         view, began_ns = self._view, self._requested_ns
         if view is None or began_ns is None or not self._running:
             return []
-        # A refill gets nearly all of its keys from the first replica of each partition.
+        # The refill of an empty node gets nearly all keys from the first replica of each partition.
         shared = [
-            [one for node in view.nodes if node != self._me for one in shared_partitions(view, node, n)]
+            [
+                partition
+                for node in view.nodes
+                if node != self._me
+                for partition in shared_partitions(view, node, n)
+            ]
             for n in self._copies(0)
         ]
-        total = sum(len({*some} if self.is_empty else some) for some in shared)
+        total = sum(len({*partitions} if self.is_empty else partitions) for partitions in shared)
         part, taken_ns = self._round.partitions_done / max(1, total), self._clock.monotonic_ns() - began_ns
         return [WorkProgress.of("refill" if self.is_empty else "repair", part, taken_ns)]
 
     def begin(self) -> Begin:
-        """The message that opens an exchange. It names this node's present layout and bucket facts."""
+        """Return the message that opens an exchange, with this node's layout and bucket digest."""
         return Begin(self._view.layout.mark if self._view is not None else -1, self._facts())
 
     # Rounds
@@ -270,13 +293,13 @@ class Exchanges(BackgroundWorker):
     async def _run(self) -> None:
         while True:
             # Jittered, so that the nodes of a cluster started together do not exchange together.
-            share = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
+            jitter = 0.75 + 0.5 * random_uint64(self._entropy) / (1 << 64)
             pause_ms = self._interval_ms or _LOSSES_CHECK_MS
             if self.is_empty:
                 pause_ms = min(pause_ms, _EMPTY_MS << min(self._rounds - self._rounds_when_empty, 16))
             elif self._lacks_data:
                 pause_ms = min(pause_ms, _GAP_MS)
-            await woken(self._wake, pause_ms / 1000 * share)
+            await woken(self._wake, pause_ms / 1000 * jitter)
             self._wake.clear()
             lost = self._hints.losses != self._losses_repaired
             if not self._wanted and (self._interval_ms or lost or self._lacks_data):
@@ -286,9 +309,13 @@ class Exchanges(BackgroundWorker):
                 await self._run_round(self._wanted.pop(0), requested=True)
 
     async def _run_round(self, partition: int | None, *, requested: bool, everybody: bool = False) -> None:
-        """Exchange with the other nodes in turn: with ``everybody``, or with those that have greater ids.
+        """Run one round: an exchange with each peer in turn, then the repair of unreadable records.
 
-        A ``requested`` round includes all nodes, even those that hints wait for.
+        Args:
+            partition: The only partition to compare, or None for all.
+            requested: Include all peers, even those for which hints are waiting.
+            all_peers: Include the peers with smaller ids too, and compare all shared partitions with remote
+                sites.
         """
         self._running = True
         self._total = _sum(self._total, self._round)
@@ -334,23 +361,26 @@ class Exchanges(BackgroundWorker):
             self._peer = ""
 
     def _has_left_out_keys(self) -> bool:
-        done = self._round
+        progress = self._round
         is_whole = self.is_complete and all(self._holdings.trees.unreadable.values())
-        return bool(done.unbuilt or done.keys_moving or done.keys_refused or not is_whole)
+        return bool(progress.unbuilt or progress.keys_moving or progress.keys_refused or not is_whole)
 
     async def _repair_unreadable(self, *, whole: bool) -> None:
-        """Repair this node's unreadable records, or give them up.
+        """Repair this node's unreadable records, or accept their loss.
 
-        An engine in doubt does not know which keys it has lost. Its doubt ends after a round with all other
-        nodes that has found nothing to repair. It never ends while some bucket has a single copy.
+        An engine that is ``in_doubt`` has lost a region of its log, and does not know which keys were in it.
+        That state ends after a round with all other nodes (``whole``) that has found nothing to repair. It
+        never ends while some bucket has N=1.
         """
-        view, done, engine = self._view, self._round, self._holdings.engine
+        view, progress, engine = self._view, self._round, self._holdings.engine
         if view is None:
             return
         if not engine.in_doubt:
-            await self._unreadable.repair_all(view, done)
+            await self._unreadable.repair_all(view, progress)
         elif whole and view.me >= 0 and not view.has_one_node and self._unreadable.may_give_up():
-            left = done.unbuilt + done.keys_repaired + done.keys_unreadable + done.keys_refused
+            left = (
+                progress.unbuilt + progress.keys_repaired + progress.keys_unreadable + progress.keys_refused
+            )
             if not left and not self._errors:
                 await self.end_doubt()
                 log.warning("what could not be read is given up: all other nodes have been compared with")
@@ -387,7 +417,10 @@ class Exchanges(BackgroundWorker):
             )
 
     async def _compare(self, comparison: Callable[..., MerkleComparison]) -> None:
-        """Run a comparison. If a flush is still spreading, begin again, or it would spoil the whole round."""
+        """Run a comparison, and retry it while the two nodes have different bucket metadata.
+
+        A bucket flush that gossip is still spreading would otherwise make the whole round fail.
+        """
         for retries in reversed(range(_BEGINS_MAX)):
             try:
                 await comparison(begin=self.begin()).run()
@@ -403,7 +436,7 @@ class Exchanges(BackgroundWorker):
 
     def _on_page(self, mark: int) -> None:
         self._check_layout(mark)
-        # Pages have rests of their own, so their time is no work of the round.
+        # The bulk copier throttles itself, so its time does not count as work of the round.
         self._resumed_ns = self._clock.monotonic_ns()
 
     async def _call(self, node: NodeId, payload: bytes, layout: int | None = None) -> bytes:
@@ -411,10 +444,10 @@ class Exchanges(BackgroundWorker):
         if layout is not None:
             self._check_layout(layout)
         self._round.bytes_sent += len(payload)
-        given = await self._peers.call(node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
-        self._round.bytes_received += len(given)
+        reply = await self._peers.call(node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK)
+        self._round.bytes_received += len(reply)
         self._resumed_ns = self._clock.monotonic_ns()
-        return given
+        return reply
 
     async def _push_items(self, node: NodeId, items: Sequence[Item]) -> bytes:
         await self._rest()
@@ -425,16 +458,16 @@ class Exchanges(BackgroundWorker):
 
     async def _answer(self, node: NodeId, payload: bytes) -> bytes:
         await self._pace.rest()
-        question = messages.decode_question(payload)
-        if isinstance(question, messages.Roots | messages.Nodes):
+        request = messages.decode_question(payload)
+        if isinstance(request, messages.Roots | messages.Nodes):
             await wait_for_flushes(self._holdings.trees)
         began_ns = self._clock.monotonic_ns()
         try:
-            reply = self._responder.answer(question)
+            reply = self._responder.answer(request)
         finally:
             self._pace.count(self._clock.monotonic_ns() - began_ns)
-        if isinstance(question, messages.Same):
-            # The asker will remove its copy of each equal key, so ours must be on disk.
+        if isinstance(request, messages.Same):
+            # The sender will remove its copy of each equal key, so the local copy must be on disk.
             await self._secure()
         return reply
 
@@ -462,21 +495,22 @@ class Exchanges(BackgroundWorker):
 
 
 def shared_partitions(view: View, node: NodeId, n: Copies, *, whole: bool = True) -> list[int]:
-    """Partitions that this node and another one are primaries of, for buckets of property n; ascending.
+    """Return the partitions that both this node and ``node`` are primaries of for N=``n``, ascending.
 
     Args:
-        whole: False leaves out the partitions that other replicas of the two sites compare.
+        whole: If False and ``node`` is in another site, keep only the partitions in which both nodes are the
+            first replica of their site.
     """
     targets, number = view.targets(n), view.nodes.index(node)
     both = (targets.primaries == view.me).any(axis=1) & (targets.primaries == number).any(axis=1)
     if view.sites[number] and not whole:
         both &= selection.is_first_of_site(targets, view.me) & selection.is_first_of_site(targets, number)
-    found: list[int] = np.flatnonzero(both).tolist()
-    return found
+    partitions: list[int] = np.flatnonzero(both).tolist()
+    return partitions
 
 
 def _nearest_first(view: View) -> list[NodeId]:
-    """A node that lacks data gets it from its own site, so that only the rest crosses a slow link."""
+    """Order the nodes by site, so that missing data comes from the local site if possible."""
     return [view.nodes[number] for number in np.argsort(view.sites, kind="stable").tolist()]
 
 

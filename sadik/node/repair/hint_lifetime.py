@@ -1,7 +1,7 @@
 """Keeps hints beyond ``--hint-age-ms`` while they may be the only copies of acknowledged writes.
 
-Anti-entropy repairs an expired hint from another primary. But fallbacks also acknowledge writes for a
-partition whose primaries are all down, and then no primary has them.
+A hint may normally expire, because anti-entropy brings the write from another primary. But fallbacks also
+acknowledge writes for a partition whose primaries are all down, and then no primary has these writes.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ class HintLifetime:
     """Extends the lifetime of hints while some partition has no live primary, and for ``age_ms`` afterwards.
 
     Args:
-        horizon_ms: Hints live at most half as long, so that none outlives a tombstone.
-        copies: Gives the N of all buckets.
+        horizon_ms: The maximum age of tombstones. The extension goes to half of it, so that no hint outlives
+            a tombstone.
+        copies: Returns the N of all buckets.
     """
 
     def __init__(

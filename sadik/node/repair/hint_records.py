@@ -1,12 +1,16 @@
-"""The stored form of hints: their digests (*places*), their spaces, and their bytes (``kernels.hints``).
+"""The storage format of hints, used by ``hints.py``: their digests, spaces and bytes (``kernels.hints``).
 
-**Places.** The first byte of a place comes from the owner. Owners may share it, so a scan skips the hints of
-others. Two keys share a place if their digests differ only in the last byte, which takes 2**60 hashes to
-arrange. The value names its key, so the second hint is refused.
+A hint's *owner* is its target, the replica that has missed the write.
 
-**Spaces.** Each owner has two spaces, so that the engine counts its hints: ``2 * number`` for hints that only
-name a key, and the next one for hints with a version set. The number is 30 bits of the owner's hash. So the
-space tells the owner even of a damaged record.
+**Hint digests** (``place`` in the code). The engine stores a hint under a digest that is derived from its
+owner and its key's digest. The first byte comes from the owner, so an owner's hints form one range. Owners
+may share that byte, so a scan skips the hints of other owners. Two keys get the same hint digest if their own
+digests differ only in the last byte, which takes 2**60 hashes to arrange. The stored value names its key, so
+the second hint is refused.
+
+**Spaces.** A space is a label by which the engine counts records. Each owner has two: ``2 * number`` for
+key-only hints, and the next one for hints with a version set. The number is 30 bits of the owner's hash. The
+space therefore identifies the owner even if the record is corrupt.
 """
 
 from __future__ import annotations
@@ -28,12 +32,12 @@ class Hint(NamedTuple):
     """A write that is kept for a replica which has missed it.
 
     Attributes:
-        owner: The node that the hint is kept for.
+        owner: The target node, which has missed the write.
         digest, name: The key's digest and name.
-        set: The version set that the owner lacks; empty where the hint names the key only.
+        set: The version set that the owner lacks; empty in a key-only hint.
         local: The delivery includes this node's own version set. It always does if ``set`` is empty.
         stored_ms: Unix time of the first write, or of the last one that changed ``set``.
-        place: The engine's digest.
+        place: The hint digest, under which the engine stores this hint.
     """
 
     owner: NodeId
@@ -54,7 +58,7 @@ def _encode(flags: int, stored_ms: int, key: bytes, owner: bytes) -> bytes:
     return _HEADER.pack(_VERSION, flags, len(owner), 0, stored_ms, key) + owner
 
 
-def decode(value: bytes | bytearray, name: bytes = b"", place: bytes = b"") -> Hint:
+def decode(value: bytes | bytearray, name: bytes = b"", hint_digest: bytes = b"") -> Hint:
     """Decode a stored hint.
 
     Raises:
@@ -65,25 +69,25 @@ def decode(value: bytes | bytearray, name: bytes = b"", place: bytes = b"") -> H
         raise CorruptRecord(f"a hint of {len(data)} bytes")
     version, flags, length, _, stored_ms, key = _HEADER.unpack_from(data)
     stop = kernel.HEADER_BYTES + length
-    found = data[stop:]
+    version_set = data[stop:]
     if version != _VERSION or not 1 <= flags <= kernel.KEY | kernel.SET or len(data) < stop or not length:
         raise CorruptRecord(f"a hint of version {version}, flags {flags}, {len(data)} bytes")
     try:
         owner = NodeId(data[kernel.HEADER_BYTES : stop].decode())
     except UnicodeDecodeError as error:
         raise CorruptRecord(f"a hint for a node without a name: {error}") from error
-    return Hint(owner, key, name, found, bool(flags & kernel.KEY), stored_ms, place)
+    return Hint(owner, key, name, version_set, bool(flags & kernel.KEY), stored_ms, hint_digest)
 
 
 class OwnerRange:
     """The range of digests, and the two spaces, in which the engine stores one owner's hints.
 
     Attributes:
-        hash: Mixed into the places.
-        key_space, set_space: The engine's numbers for hints without and with a version set. Two owners of one
-            number would share their counts, nothing else.
-        first, last: Range of the places: greater than ``first`` (``b""``: from the very first), not above
-            ``last``.
+        hash: The hash of the owner's id, which is mixed into the hint digests.
+        key_space, set_space: The engine's spaces for hints without and with a version set. If two owners had
+            the same spaces, only their counts would be shared.
+        first, last: The range of the hint digests. ``first`` is exclusive (``b""`` for the lowest range), and
+            ``last`` is inclusive.
     """
 
     def __init__(self, owner: NodeId) -> None:
@@ -98,9 +102,9 @@ class OwnerRange:
         self.first, self.last = digest_range(self.hash[0], 8)
 
     def place(self, key: bytes) -> bytes:
-        """The engine's digest of the hint for a key's digest."""
+        """Return the hint digest for the digest of a key."""
         return bytes(kernel.places(1, key, self.hash))
 
     def key_value(self, stored_ms: int) -> bytes:
-        """The value of a hint that names a key only, without the key's digest."""
+        """Encode a key-only hint, leaving the key's digest for the kernel to fill in."""
         return _encode(kernel.KEY, stored_ms, b"", self._name)

@@ -1,13 +1,24 @@
-"""Hinted handoff (Dynamo 4.6): delivers hints to their owner, or to the primaries if the owner has left.
+"""Hinted handoff (Dynamo 4.6): delivers the stored hints (``hints.py``) to the replicas that missed writes.
 
-* Delivery begins when the owner is up, and waits for no other repair.
-* A few parcels are under way per owner, and clients come first. A failed hint is retried with backoff, until
-  it is delivered or too old.
-* A hint that only names a key is delivered as this node's present version set, which covers the missed
-  writes. If that set is unreadable, the hint stays. If the key is gone, the hint is removed. If the set fits
-  into no message, the exchange takes the key over, because a waiting hint would keep the exchange away.
-* A hint is removed only after a node of the layout has it on disk. A lost reply causes a second delivery,
-  which changes nothing.
+A hint's *owner* is its target node. If the owner has left the layout, or is no longer a replica of the key,
+the key's current primaries get the hint instead.
+
+**Messages.** This node pushes packets of version sets (REPAIRS calls, ``pushes.py``). The receiver merges
+them, and returns a status for each once they are on disk.
+
+**States.** A delivery to an owner is idle, running a *round* (one scan of the owner's hints), or backing off
+after a round. A round begins as soon as the owner is up or has left the layout, and waits for no other
+repair. A few packets are in flight per owner, throttled in favour of clients.
+
+**Invariants.**
+
+* A hint counts as delivered only after a node of the layout has it on disk. A lost reply causes a second
+  delivery, which is idempotent.
+* A failed hint is retried with backoff, until it is delivered or expires.
+* A key-only hint is delivered as this node's current version set, which covers the missed writes. If that set
+  is unreadable, the hint stays. If the key is gone, the hint is removed.
+* If the local set exceeds a message, it is left to anti-entropy, because periodic rounds skip a node for
+  which hints are waiting.
 """
 
 from __future__ import annotations
@@ -47,7 +58,7 @@ PAGE_HINTS: Final = 256
 """The number of hints that are read or removed in one step of some 2 ms."""
 PARCEL_BYTES_MAX: Final = 1024 * 1024
 PARCELS_MAX: Final = 4
-"""The most packets in flight to one owner. They hide a sync of some ten milliseconds at the owner."""
+"""The most packets in flight to one owner. They hide the owner's fsync of some ten milliseconds."""
 OWNERS_MAX: Final = 4
 """The most owners that get hints concurrently. So about 16 MiB are in flight at most."""
 PUSH_TIMEOUT_S: Final = 30.0
@@ -61,12 +72,12 @@ class ReplayStatistics:
     """The counts of hint delivery since the start of the process."""
 
     delivering: tuple[NodeId, ...] = ()  # Owners that hints are being sent for now.
-    rounds: int = 0  # Walks over all hints of an owner.
+    rounds: int = 0  # Scans of all hints of an owner.
     items: int = 0  # Version sets sent, and their bytes.
     bytes: int = 0
-    failures: int = 0  # Parcels without an answer.
-    refused: int = 0  # Items that were answered by something else than "durable".
-    unreadable: int = 0  # Times a hint stayed because the own set could not be read.
+    failures: int = 0  # Packets without a reply.
+    refused: int = 0  # Items with any status other than "durable".
+    unreadable: int = 0  # Times that a hint stayed because the local set was unreadable.
 
 
 @dataclass(slots=True)
@@ -77,31 +88,32 @@ class _HintDelivery:
     running: bool = False
     begun: int = 0  # Rounds so far, counted from 1.
     clean: int = 0  # The last round that has delivered all of its hints.
-    failures: int = 0  # Rounds in a row that delivered nothing, and left something.
+    failures: int = 0  # Rounds since the last progress, which determine the backoff.
     due_ns: int = 0  # Earliest begin of the next round, monotonic.
     # The state of the current or last round.
-    is_gone: bool = False  # The owner is not in the layout: the primaries take its hints.
-    after: bytes | None = None  # Where the next page begins; None when all hints were met.
+    is_gone: bool = False  # The owner is not in the layout, so the primaries get its hints.
+    after: bytes | None = None  # The scan's cursor; None once all hints were read.
     begins_late: bool = False  # The round began in the middle of the hints, and will wrap around.
     delivered: int = 0
-    kept: int = 0  # Hints that were met and stay.
+    kept: int = 0  # Hints that were read, but not delivered.
     failed: str = ""  # Why the round ends early.
 
 
 def sets_to_send(hints: Sequence[Hint], local_sets: LocalSets, bytes_max: int) -> list[bytes | None]:
-    """The version sets to send for the first hints, up to ``bytes_max``, and for one hint at least.
+    """Return the version sets to send for a prefix of ``hints``, up to ``bytes_max`` but at least one.
 
-    ``b""`` stands for a key that is gone, and None for a set that cannot be read now.
+    Each is the merge of the hinted set with the local one, if the hint refers to that. ``b""`` stands for a
+    key that is gone, and None for a set that cannot be read now.
     """
     wanted = [hint.digest for hint in hints if hint.local]
-    found = iter(local_sets(wanted, bytes_max) if wanted else ())
+    stored_sets = iter(local_sets(wanted, bytes_max) if wanted else ())
     sets: list[bytes | None] = []
     for hint in hints:
-        mine = next(found, ...) if hint.local else b""
-        if mine is ... or bytes_max <= 0:
+        local_set = next(stored_sets, ...) if hint.local else b""
+        if local_set is ... or bytes_max <= 0:
             break
         try:
-            sets.append(None if mine is None else versions.merge(mine, hint.set))
+            sets.append(None if local_set is None else versions.merge(local_set, hint.set))
         except (CorruptRecord, LimitReached) as error:
             log.warning("a hint cannot be sent with what is stored here: %s", error)
             sets.append(None)
@@ -139,9 +151,9 @@ class HintReplay(BackgroundWorker):
         self._wake = asyncio.Event()
 
     def on_view(self, view: View) -> None:
-        """Take a new view, and retry at once for owners that are back.
+        """Adopt a new view of the cluster, and retry at once for owners that are up again.
 
-        No hint leaves before the first view.
+        No hint is delivered before the first view.
         """
         before = self._up
         self._layout = frozenset(view.nodes)
@@ -160,7 +172,7 @@ class HintReplay(BackgroundWorker):
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        # The next round that begins meets every present hint.
+        # The next round to begin will see every current hint.
         wanted = {owner: self._delivery_to(owner).begun + 1 for owner in self._store.waiting}
         while True:
             left = [
@@ -172,7 +184,7 @@ class HintReplay(BackgroundWorker):
             if not left or left_s <= 0:
                 return not left
             for delivery in left:
-                delivery.due_ns = 0  # Somebody waits: no pause after failures.
+                delivery.due_ns = 0  # A caller is waiting, so skip the backoff.
             await asyncio.sleep(min(left_s, _POLL_S))
 
     def statistics(self) -> ReplayStatistics:
@@ -199,16 +211,18 @@ class HintReplay(BackgroundWorker):
         for owner, delivery in list(self._deliveries.items()):
             if owner not in self._store.waiting and not delivery.running:
                 del self._deliveries[owner]
-        idle = [one for one in map(self._delivery_to, self._store.waiting) if not one.running]
+        idle = [delivery for delivery in map(self._delivery_to, self._store.waiting) if not delivery.running]
         due: dict[NodeId | int, _HintDelivery] = {}
-        for one in idle:
-            # Serve one node of a remote site at a time, because it passes the hints on to its neighbours.
-            site = self._sites.get(one.owner, 0)
+        for candidate in idle:
+            # Serve one node of a remote site at a time. It forwards the hints within its site.
+            site = self._sites.get(candidate.owner, 0)
             is_busy = any(
-                site and site == self._sites.get(it.owner) for it in self._deliveries.values() if it.running
+                site and site == self._sites.get(other.owner)
+                for other in self._deliveries.values()
+                if other.running
             )
-            if one.due_ns <= now_ns and self._is_reachable(one.owner) and not is_busy:
-                due.setdefault(site or one.owner, one)
+            if candidate.due_ns <= now_ns and self._is_reachable(candidate.owner) and not is_busy:
+                due.setdefault(site or candidate.owner, candidate)
         return [*due.values()][: OWNERS_MAX - len(self._deliveries) + len(idle)]
 
     def _is_reachable(self, owner: NodeId) -> bool:
@@ -223,7 +237,8 @@ class HintReplay(BackgroundWorker):
         delivery.after, delivery.delivered, delivery.kept, delivery.failed = b"", 0, 0, ""
         delivery.begins_late = self._sites.get(delivery.owner, 0) > 0
         if delivery.begins_late:
-            # Start at a different place for each owner of a remote site, so that their keys cross only once.
+            # Start at a different digest for each owner in a remote site, so that each key crosses the WAN
+            # only once.
             delivery.after = digest.digest(delivery.owner.encode())
         try:
             async with asyncio.TaskGroup() as group:
@@ -251,7 +266,7 @@ class HintReplay(BackgroundWorker):
             log.info("hints for %s wait for %.1f s: %s", delivery.owner, pause_ms / 1000, why)
         delivery.due_ns = self._clock.monotonic_ns() + pause_ms * 1_000_000
 
-    # One owner
+    # Delivery to a single owner
 
     async def _deliver_pages(self, delivery: _HintDelivery) -> None:
         """Deliver pages of hints until the round ends. Several of these tasks run concurrently."""
@@ -279,55 +294,60 @@ class HintReplay(BackgroundWorker):
         return delivery.is_gone != (delivery.owner not in self._layout)
 
     async def _deliver(self, delivery: _HintDelivery, hints: list[Hint]) -> None:
-        """Send some hints, and remove those that were taken."""
+        """Send some hints, and remove those that their recipients have stored."""
         while hints and self._may_continue(delivery):
             began_ns = self._clock.monotonic_ns()
             sets = sets_to_send(hints, self._local_sets, PARCEL_BYTES_MAX)
             part, hints = hints[: len(sets)], hints[len(sets) :]
             sets = [
-                hint.set if one and not self._oversized.fits((hint.digest, hint.name, one)) else one
-                for hint, one in zip(part, sets, strict=True)
+                hint.set
+                if version_set and not self._oversized.fits((hint.digest, hint.name, version_set))
+                else version_set
+                for hint, version_set in zip(part, sets, strict=True)
             ]
             await self._pace.rest(self._clock.monotonic_ns() - began_ns)
             is_void = self._store.is_void
             sets = [
-                b"" if hint.set and is_void(hint.owner, hint.name) else one
-                for hint, one in zip(part, sets, strict=True)
+                b"" if hint.set and is_void(hint.owner, hint.name) else version_set
+                for hint, version_set in zip(part, sets, strict=True)
             ]
-            taken = await self._send(
-                delivery, [(hint, one) for hint, one in zip(part, sets, strict=True) if one]
+            delivered = await self._send(
+                delivery,
+                [(hint, version_set) for hint, version_set in zip(part, sets, strict=True) if version_set],
             )
             if self._has_moved(delivery):
                 # A delivery to a node that has left does not count. The next round serves the primaries.
-                taken = []
-            taken += [hint for hint, one in zip(part, sets, strict=True) if one == b""]
+                delivered = []
+            delivered += [hint for hint, version_set in zip(part, sets, strict=True) if version_set == b""]
             self._counts.unreadable += sets.count(None)
-            delivery.kept += len(part) - len(taken)
+            delivery.kept += len(part) - len(delivered)
             began_ns = self._clock.monotonic_ns()
-            delivery.delivered += self._store.delivered(taken)
+            delivery.delivered += self._store.delivered(delivered)
             await self._pace.rest(self._clock.monotonic_ns() - began_ns)
         delivery.kept += len(hints)
 
-    async def _send(self, delivery: _HintDelivery, parcel: list[tuple[Hint, bytes]]) -> list[Hint]:
+    async def _send(self, delivery: _HintDelivery, packet: list[tuple[Hint, bytes]]) -> list[Hint]:
         """Send version sets, and return the hints that all of their recipients have stored."""
         groups: dict[tuple[NodeId, ...], list[tuple[Hint, bytes]]] = {}
         began_ns = self._clock.monotonic_ns()
-        for hint, one in parcel:
+        for hint, version_set in packet:
             # The layout or the bucket's N may have changed. If the owner is no replica any more, the key's
             # primaries get the hint.
             nodes = tuple(self._primaries_of(hint.digest, hint.name))
-            groups.setdefault((delivery.owner,) if delivery.owner in nodes else nodes, []).append((hint, one))
+            groups.setdefault((delivery.owner,) if delivery.owner in nodes else nodes, []).append(
+                (hint, version_set)
+            )
         self._pace.count(self._clock.monotonic_ns() - began_ns)
-        taken: list[Hint] = []
+        delivered: list[Hint] = []
         for nodes, left in groups.items():
             for node in nodes:
                 if left:
                     status = await self._ask(
-                        delivery, node, [(hint.digest, hint.name, one) for hint, one in left]
+                        delivery, node, [(hint.digest, hint.name, version_set) for hint, version_set in left]
                     )
                     left = [pair for pair, refused in zip(left, status, strict=True) if not refused]
-            taken += [hint for hint, _ in left if nodes]
-        return taken
+            delivered += [hint for hint, _ in left if nodes]
+        return delivered
 
     async def _ask(self, delivery: _HintDelivery, node: NodeId, items: list[Item]) -> bytes:
         """Push items to a node, and return their statuses. Without an answer all count as refused."""

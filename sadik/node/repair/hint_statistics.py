@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OwnerStatistics:
-    """The counts of one owner's hints, of which ``sets`` have a version set.
+    """The counts of the hints for one target node (their owner). ``sets`` of them have a version set.
 
     ``bytes`` is estimated from the number of hints. No hint is older than the Unix time ``oldest_ms``, once
-    ``expire`` has seen all hints of the last run.
+    ``HintStore.expire`` has scanned all hints from before the last restart.
     """
 
     hints: int
@@ -23,8 +23,8 @@ class OwnerStatistics:
 class HintStatistics:
     """The counts of present hints, and totals since the start of the process.
 
-    ``stored = delivered + expired + dropped + present``. Hints of the last run count as stored. ``sets``
-    counts the present hints with a version set.
+    ``stored = delivered + expired + dropped + present``. Hints from before the last restart count as stored.
+    ``sets`` counts the present hints with a version set.
     """
 
     stored: int

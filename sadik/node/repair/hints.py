@@ -1,13 +1,14 @@
-"""The store of hints (Dynamo 4.6): writes for nodes that are down, kept until these have them on disk.
+"""The hint store (Dynamo 4.6): keeps writes for a node that is down, the hint's *owner*.
 
-There are two kinds of hints. A fallback keeps the whole version set, apart from its own data. Without a
-fallback, as with three nodes and N=3, a primary keeps only the key, and later sends its own version set. So a
-million writes to one key are one small hint.
+Coordinators and fallbacks add hints, and ``hint_replay.py`` delivers them. A fallback stores the whole
+version set, apart from its own data. Without a fallback, as with three nodes and N=3, a primary stores a
+*key-only* hint, and later sends its own version set. So a million writes to one key are one small hint. The
+engine stores a hint under its *hint digest* (``place``, ``hint_id``; see ``hint_records.py``).
 
-* Nothing is evicted. A full store refuses hints. The writes go on, and an exchange brings them.
-* Every hint ends once: delivered, expired, or dropped because it cannot be read. That of a purged record
-  counts as delivered. After each loss replicas are compared (``losses``).
-* A hint is removed when its owner has it on disk, unless another write has joined it meanwhile.
+* Nothing is evicted. A full store refuses hints, but writes continue, and anti-entropy delivers them.
+* Every hint ends once: delivered, expired, or dropped because it is unreadable. The hint of a purged record
+  counts as delivered. Each lost hint triggers anti-entropy (``losses``).
+* A hint is removed when its owner has it on disk, unless another write was merged into it meanwhile.
 * A hint expires ``age_ms`` after the last change of its set, because older hints could revive deleted data.
 
 The engine counts the hints of each owner, and each hint names its owner. No other state is stored.
@@ -58,10 +59,10 @@ class _HintOwner(OwnerRange):
     """A node that hints are kept for.
 
     Attributes:
-        taken: Places of hints under delivery, and whether they were added to since.
+        taken: By hint digest, whether a hint that is being delivered was written again meanwhile.
         oldest_ms: As in ``OwnerStatistics``.
-        walk: Where the search for old hints goes on; None while there is none.
-        walk_oldest_ms: The oldest time that this search has met, or the time of its start.
+        walk: The cursor of the scan for expired hints; None while no scan is running.
+        walk_oldest_ms: The oldest time that this scan has seen, or the time of its start.
     """
 
     def __init__(self, owner: NodeId, oldest_ms: int, now_ms: int, walk: bytes | None = None) -> None:
@@ -69,10 +70,10 @@ class _HintOwner(OwnerRange):
         self.taken: dict[bytes, bool] = {}
         self.oldest_ms, self.walk_oldest_ms, self.walk = oldest_ms, now_ms, walk
 
-    def touch(self, places: Buffer) -> None:
-        """Note new writes to the hints at some places, so that a delivery under way does not remove them."""
+    def touch(self, digests: Buffer) -> None:
+        """Note new writes to these hint digests, so that a delivery in flight does not remove them."""
         if self.taken:
-            packed = bytes(places)
+            packed = bytes(digests)
             for at in range(0, len(packed), DIGEST_BYTES):
                 if packed[at : at + DIGEST_BYTES] in self.taken:
                     self.taken[packed[at : at + DIGEST_BYTES]] = True
@@ -93,8 +94,8 @@ class HintStore:
         StorageError: The engine cannot be read.
     Attributes:
         on_sets_lost: Called after hints with version sets were removed or found unreadable. This node may
-            then lack writes that it has minted as a fallback.
-        is_void: Tells by the owner and the name of a hint that nobody may use its version set.
+            then lack writes that it has coordinated as a fallback.
+        is_void: Given a hint's owner and name, returns True if its version set must not be used.
         has_sets: Some hint has a version set, so reads must consult the hints, too.
         given_up: The number of refused hints that no other node keeps. The callers count them.
     """
@@ -118,16 +119,16 @@ class HintStore:
         self._owners: dict[NodeId, _HintOwner] = {}
         self._ticket = 0
         if engine.losses:
-            # While the engine doubts a region, every hint would be unreadable.
+            # Until the engine accepts the loss of a corrupt region, every hint would be unreadable.
             engine.accept_loss()
         with suppress(StorageError):
-            # Directories of earlier versions have totals there.
+            # Earlier versions stored totals under this digest.
             engine.remove(bytes(DIGEST_BYTES))
         self._find_owners()
         self.has_sets = self._finds_sets()
         # The statistics take milliseconds, which the first hint of an outage should not cost.
         self._room = bytes_max - engine.statistics().live_bytes
-        # By the first two bytes of a digest, whether a hint may have a set. A partition shares no prefix.
+        # A filter: by the first two bytes of a digest, whether a hint may have a set. Partitions share none.
         self._prefixes = bytearray((self.has_sets,)) * _PREFIXES
         self._stored = sum(map(self._count, self._owners.values()))
         self._ended: dict[Ending, int] = {"delivered": 0, "expired": 0, "dropped": 0}
@@ -143,7 +144,7 @@ class HintStore:
         name_starts: Buffer,
         name_lengths: Buffer,
     ) -> int:
-        """Store hints that only name their keys. ``owner`` later gets this node's own version sets.
+        """Store key-only hints. ``owner`` later gets this node's own version sets of these keys.
 
         A key that has a hint already costs a read, and no write.
 
@@ -158,17 +159,17 @@ class HintStore:
         """
         if not count:
             return self._ticket
-        keeper = self._owner(owner)
+        target = self._owner(owner)
         keys = memoryview(digests).cast("B")
         starts, lengths = memoryview(name_starts).cast("B"), memoryview(name_lengths).cast("B")
-        places = memoryview(kernel.places(count, keys, keeper.hash))
-        keeper.touch(places)
-        value = keeper.key_value(self._clock.wall_ms())
+        hint_ids = memoryview(kernel.places(count, keys, target.hash))
+        target.touch(hint_ids)
+        value = target.key_value(self._clock.wall_ms())
         while True:
-            stored = self._engine.read_batch(count, places, _READ_BYTES_MAX)
+            stored = self._engine.read_batch(count, hint_ids, _READ_BYTES_MAX)
             taken = stored.taken
             new = kernel.sift(
-                taken, keys, places, stored.status, stored.data, stored.offsets, value, starts, lengths
+                taken, keys, hint_ids, stored.status, stored.data, stored.offsets, value, starts, lengths
             )
             if new.added:
                 self._take_room(new.name_bytes + new.added * (len(value) + RECORD_BYTES))
@@ -180,18 +181,18 @@ class HintStore:
                     new.name_lengths,
                     new.values,
                     new.value_offsets,
-                    array("I", (keeper.key_space,)) * new.added,
+                    array("I", (target.key_space,)) * new.added,
                     bytes(new.added),
                 )
-                self._note_added(keeper, new.added, new.unreadable)
+                self._note_added(target, new.added, new.unreadable)
             if new.others:
                 text = memoryview(names)
                 items = [(key, bytes(text[start : start + size]), b"") for key, start, size in new.others]
-                self._merge(keeper, items, local=True)
+                self._merge(target, items, local=True)
             count -= taken
             if not count:
                 return self._ticket
-            keys, places = keys[DIGEST_BYTES * taken :], places[DIGEST_BYTES * taken :]
+            keys, hint_ids = keys[DIGEST_BYTES * taken :], hint_ids[DIGEST_BYTES * taken :]
             starts, lengths = starts[8 * taken :], lengths[8 * taken :]
 
     def add_sets(self, owner: NodeId, items: Sequence[Item], *, is_only_copy: bool = False) -> int:
@@ -205,52 +206,52 @@ class HintStore:
             LimitReached: A merged set exceeds what the format holds.
             CorruptRecord: An item's version set is empty or malformed.
         """
-        if not all(one for _, _, one in items):
+        if not all(version_set for _, _, version_set in items):
             raise CorruptRecord("an empty version set")
         self._merge(self._owner(owner), items, local=False, forced=is_only_copy)
         return self._ticket
 
     def naming(self, digests: bytes) -> dict[NodeId, list[int]]:
         """By owner, the indices of the keys whose hints rely on this node's own version sets."""
-        found: dict[NodeId, list[int]] = {}
+        indices: dict[NodeId, list[int]] = {}
         count = len(digests) // DIGEST_BYTES
         for owner in self._owners.values():
             for index, hint in self._read(kernel.places(count, digests, owner.hash)):
                 key = digests[DIGEST_BYTES * index : DIGEST_BYTES * (index + 1)]
                 if hint is not None and hint.local and (hint.owner, hint.digest) == (owner.owner, key):
-                    found.setdefault(owner.owner, []).append(index)
-        return found
+                    indices.setdefault(owner.owner, []).append(index)
+        return indices
 
     def _merge(self, owner: _HintOwner, items: Sequence[Item], *, local: bool, forced: bool = False) -> None:
         """Merge items into an owner's hints. With ``local`` the hints include this node's own sets."""
-        places = [owner.place(digest) for digest, _, _ in items]
-        packed = b"".join(dict.fromkeys(places))
+        hint_ids = [owner.place(digest) for digest, _, _ in items]
+        packed = b"".join(dict.fromkeys(hint_ids))
         owner.touch(packed)
         found = [hint for _, hint in self._read(packed)]
         hints = {hint.place: hint for hint in found if hint is not None}
         present = len(hints)
         changed: dict[bytes, bytes] = {}
         now_ms = self._clock.wall_ms()
-        for place, (digest, name, one) in zip(places, items, strict=True):
-            before = hints.get(place)
-            old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, place)
+        for hint_id, (digest, name, incoming) in zip(hint_ids, items, strict=True):
+            before = hints.get(hint_id)
+            old = before or Hint(owner.owner, digest, b"", b"", local, now_ms, hint_id)
             if (old.owner, old.digest) != (owner.owner, digest):
                 raise LimitReached("a hint for another key has the place of this one")
-            merged = versions.merge(old.set, one) if one else old.set
+            merged = versions.merge(old.set, incoming) if incoming else old.set
             # A new value renews the hint's age, so that it does not expire with the old ones.
             stored_ms = old.stored_ms if merged == old.set else now_ms
-            hint = Hint(owner.owner, digest, b"", merged, old.local or local, stored_ms, place)
+            hint = Hint(owner.owner, digest, b"", merged, old.local or local, stored_ms, hint_id)
             if hint != before:
-                hints[place], changed[place] = hint, name
+                hints[hint_id], changed[hint_id] = hint, name
         if changed:
-            records = [(place, name, hints[place].encode()) for place, name in changed.items()]
+            records = [(hint_id, name, hints[hint_id].encode()) for hint_id, name in changed.items()]
             size = sum(RECORD_BYTES + len(name) + len(value) for _, name, value in records)
             self._take_room(size, forced=forced)
             if not self.has_sets:
                 self._prefixes = bytearray(_PREFIXES)
-            for place in changed:
-                self._prefixes[_prefixes_of(hints[place].digest)[0]] = True
-            # A hint without a set, in the place of an unreadable one, may count among those with a set.
+            for hint_id in changed:
+                self._prefixes[_prefixes_of(hints[hint_id].digest)[0]] = True
+            # A key-only hint that replaces an unreadable one may be counted among the hints with a set.
             self._ticket = self._engine.put_many(records, owner.set_space)
             self.has_sets = True
             self._note_added(owner, len(hints) - present, len(found) - present)
@@ -278,8 +279,8 @@ class HintStore:
             LimitReached: ``OWNERS_MAX`` nodes have hints.
             InvalidRequest: The name is not 1 to 255 bytes.
         """
-        if (found := self._owners.get(node)) is not None:
-            return found
+        if (owner := self._owners.get(node)) is not None:
+            return owner
         if len(self._owners) >= OWNERS_MAX:
             raise LimitReached(f"hints are kept for {OWNERS_MAX} nodes at most")
         now_ms = self._clock.wall_ms()
@@ -293,35 +294,35 @@ class HintStore:
         Args:
             bytes_max: The result ends early, after one set at least, if one owner's sets reach this size.
         """
-        found = [b""] * len(digests)
+        sets = [b""] * len(digests)
         packed = b"".join(digests)
         for owner in self._owners.values():
             if not self._engine.count(owner.set_space):
                 continue
             size = 0
-            for index, hint in self._read(kernel.places(len(found), packed, owner.hash)):
+            for index, hint in self._read(kernel.places(len(sets), packed, owner.hash)):
                 if hint is None:
                     # A read must not write, so ``take`` or the key's next write removes the record.
                     self.on_sets_lost()
                 elif hint.set and (hint.owner, hint.digest) == (owner.owner, digests[index]):
                     if self._is_void_at(owner, hint.digest):
                         continue
-                    found[index] = versions.merge(found[index], hint.set)
+                    sets[index] = versions.merge(sets[index], hint.set)
                     size += len(hint.set)
                     if bytes_max is not None and size >= bytes_max:
-                        del found[index + 1 :]
+                        del sets[index + 1 :]
                         break
-        return found
+        return sets
 
     def _is_void_at(self, owner: _HintOwner, digest: bytes) -> bool:
         entries = self._engine.entries(owner.place(digest))
-        return any(one.name and self.is_void(owner.owner, one.name) for one in entries)
+        return any(entry.name and self.is_void(owner.owner, entry.name) for entry in entries)
 
     def elements(self, digest: bytes) -> dict[bytes, tuple[bytes, bytes]]:
         """The hinted elements of a key: their names and version sets, by digest."""
-        found: dict[bytes, tuple[bytes, bytes]] = {}
+        elements: dict[bytes, tuple[bytes, bytes]] = {}
         for owner in self._owners.values():
-            # Elements have the first half of their key's digest, so their places begin alike.
+            # Elements share the first half of their key's digest, so their hint digests share a prefix.
             after, last = digest_range(int.from_bytes(owner.place(digest)[:9], "big"), 72)
             while page := self._engine.scan(after, last, _PAGE_HINTS, _READ_BYTES_MAX, owner.set_space):
                 for entry in page:
@@ -331,16 +332,18 @@ class HintStore:
                     elif (hint.owner, hint.digest[:8]) == (owner.owner, digest[:8]) and hint.digest != digest:
                         if self.is_void(hint.owner, hint.name):
                             continue
-                        known = found.get(hint.digest, (b"", b""))[1]
-                        found[hint.digest] = (hint.name, versions.merge(known, hint.set))
+                        known = elements.get(hint.digest, (b"", b""))[1]
+                        elements[hint.digest] = (hint.name, versions.merge(known, hint.set))
                 after = page[-1].digest
-        return found
+        return elements
 
     def sets_with_prefix(self, prefix: bytes) -> Iterator[list[Item]]:
         """Yield pages of the usable version sets whose names have a prefix, once for each owner."""
         for owner, page in self._set_pages():
             named = [
-                it for it in page if it.name.startswith(prefix) and not self.is_void(owner.owner, it.name)
+                entry
+                for entry in page
+                if entry.name.startswith(prefix) and not self.is_void(owner.owner, entry.name)
             ]
             hints = [_decoded(entry.value, entry.name, entry.digest) for entry in named]
             yield [(hint.digest, hint.name, hint.set) for hint in hints if hint and hint.set]
@@ -352,9 +355,9 @@ class HintStore:
                 after = page[-1].digest
                 yield owner, page
 
-    def _read(self, places: Buffer) -> Iterator[tuple[int, Hint | None]]:
-        """Yield the index and the hint of each place that has a record. An unreadable hint is None."""
-        left = memoryview(places)
+    def _read(self, hint_ids: Buffer) -> Iterator[tuple[int, Hint | None]]:
+        """Yield the index and the hint of each hint digest that has a record; None if unreadable."""
+        left = memoryview(hint_ids)
         first = 0
         while left:
             stored = self._engine.read_batch(len(left) // DIGEST_BYTES, left, _READ_BYTES_MAX)
@@ -363,8 +366,8 @@ class HintStore:
                 for index, status in enumerate(stored.status):
                     if status != ABSENT:
                         value = stored.data[offsets[index] : offsets[index + 1]]
-                        place = bytes(left[DIGEST_BYTES * index : DIGEST_BYTES * (index + 1)])
-                        yield first + index, _decoded(value if status == STORED else None, b"", place)
+                        hint_id = bytes(left[DIGEST_BYTES * index : DIGEST_BYTES * (index + 1)])
+                        yield first + index, _decoded(value if status == STORED else None, b"", hint_id)
             first += stored.taken
             left = left[DIGEST_BYTES * stored.taken :]
 
@@ -383,7 +386,7 @@ class HintStore:
 
     @property
     def losses(self) -> int:
-        """The number of lost hints and damaged regions. When it rises, this node compares with all."""
+        """The number of lost hints and corrupt regions. A rise triggers anti-entropy with all peers."""
         return self._engine.losses + self._ended["expired"] + self._ended["dropped"] + self.given_up
 
     @property
@@ -412,7 +415,7 @@ class HintStore:
             **self._ended,
             present=present,
             sets=sum(self._engine.count(owner.set_space) for owner in owners),
-            # The engine looks at all tables of its index for that.
+            # This is costly, because the engine visits all tables of its index.
             bytes=self._engine.statistics().live_bytes if present else 0,
             bytes_max=self._bytes_max,
         )
@@ -420,16 +423,16 @@ class HintStore:
     def partitions(self, bits: int) -> set[int]:
         """The partitions that may have hinted version sets. ``bits`` is log2 of the partition count."""
         rest = 56 - bits
-        found: set[int] = set()
+        partitions: set[int] = set()
         for owner in self._owners.values():
             after = owner.first
-            # Skip from partition to partition. A place is one byte for the owner, then the key's digest.
+            # Skip from partition to partition. A hint digest is an owner byte, then the key's digest.
             while self._engine.count(owner.set_space) and (page := self._engine.scan(after, owner.last, 1)):
-                place = page[0].digest
-                partition = int.from_bytes(place[1:8], "big") >> rest
-                found.add(partition)
-                after = place[:1] + (((partition + 1) << rest) - 1).to_bytes(7, "big") + b"\xff" * 8
-        return found
+                hint_id = page[0].digest
+                partition = int.from_bytes(hint_id[1:8], "big") >> rest
+                partitions.add(partition)
+                after = hint_id[:1] + (((partition + 1) << rest) - 1).to_bytes(7, "big") + b"\xff" * 8
+        return partitions
 
     # Delivery and age
 
@@ -444,14 +447,14 @@ class HintStore:
         Raises:
             StorageError: The engine could not remove expired or unreadable hints.
         """
-        keeper = self._owners.get(owner)
-        if keeper is None or (only_sets and not self._engine.count(keeper.set_space)):
+        target = self._owners.get(owner)
+        if target is None or (only_sets and not self._engine.count(target.set_space)):
             return HintPage([], None)
-        page = self._page(keeper, after, count, bytes_max, keeper.set_space if only_sets else 0)
+        page = self._page(target, after, count, bytes_max, target.set_space if only_sets else 0)
         hints = [
-            hint for hint in page.hints if hint.place not in keeper.taken and (hint.set or not only_sets)
+            hint for hint in page.hints if hint.place not in target.taken and (hint.set or not only_sets)
         ]
-        keeper.taken.update((hint.place, False) for hint in hints)
+        target.taken.update((hint.place, False) for hint in hints)
         return HintPage(hints, page.after)
 
     def release(self, hints: Sequence[Hint]) -> None:
@@ -467,28 +470,30 @@ class HintStore:
             StorageError: The engine did not remove them all; the rest stays, and may be taken again.
         Cost: some 6 us a hint, as the log removes one at a time: give a few hundred.
         """
-        keeper = self._owners.get(hints[0].owner) if hints else None
-        if keeper is None:
+        target = self._owners.get(hints[0].owner) if hints else None
+        if target is None:
             return 0
-        places = [hint.place for hint in hints if keeper.taken.pop(hint.place, True) is False]
-        return self._end(keeper, places, "delivered")
+        hint_ids = [hint.place for hint in hints if target.taken.pop(hint.place, True) is False]
+        return self._end(target, hint_ids, "delivered")
 
     def discard_keys(self, digests: Sequence[bytes]) -> None:
-        """Remove the hints that only name some removed records. After an error the delivery does so."""
+        """Remove the key-only hints of removed records. After an error, delivery removes them."""
         packed = b"".join(digests)
         for owner in list(self._owners.values()):
             found = self._read(kernel.places(len(digests), packed, owner.hash))
             with suppress(StorageError):
-                places = [
+                hint_ids = [
                     hint.place for i, hint in found if hint and not hint.set and hint.digest == digests[i]
                 ]
-                self._end(owner, places, "delivered")
+                self._end(owner, hint_ids, "delivered")
 
     def discard_sets(self, buckets: Collection[bytes]) -> None:
         """Remove the hints with version sets of some buckets. Raises ``StorageError``."""
         for owner, page in self._set_pages():
-            places = [one.digest for one in page if one.name and one.name[1 : 1 + one.name[0]] in buckets]
-            self._end(owner, places, "dropped")
+            hint_ids = [
+                entry.digest for entry in page if entry.name and entry.name[1 : 1 + entry.name[0]] in buckets
+            ]
+            self._end(owner, hint_ids, "dropped")
 
     def expire(self) -> bool:
         """Remove hints that are too old, a page at a time; False when there is nothing to do.
@@ -531,15 +536,15 @@ class HintStore:
         self._end(owner, unreadable, "dropped")
         return page
 
-    def _end(self, owner: _HintOwner, places: Sequence[bytes], ending: Ending) -> int:
+    def _end(self, owner: _HintOwner, hint_ids: Sequence[bytes], ending: Ending) -> int:
         """Remove hints; returns how many there were."""
-        if not places:
+        if not hint_ids:
             return 0
         present, sets = self._count(owner), self._engine.count(owner.set_space)
         try:
-            for place in places:
-                self._engine.remove(place)
-                owner.taken.pop(place, None)
+            for hint_id in hint_ids:
+                self._engine.remove(hint_id)
+                owner.taken.pop(hint_id, None)
         finally:
             gone = present - self._count(owner)
             self._ended[ending] += gone
@@ -550,14 +555,14 @@ class HintStore:
                 self.on_sets_lost()
         return gone
 
-    # The start
+    # Startup
 
     def _find_owners(self) -> None:
         """Find the owners of the hints that earlier runs have stored.
 
-        All places of an owner begin with the same byte, so the first hint of each of the 256 ranges finds
-        nearly all owners. The scan goes on if owners share a byte, or hints are damaged. Damaged hints of an
-        unknown owner can never be delivered, and are removed.
+        All hint digests of an owner share their first byte, so the first hint in each of the 256 ranges finds
+        nearly all owners. The scan continues if owners share a byte, or hints are corrupt. Corrupt hints of
+        an unknown owner can never be delivered, and are removed.
         """
         engine, now_ms = self._engine, self._clock.wall_ms()
         unknown = {space & ~1 for space in engine.spaces() if engine.count(space)}
@@ -579,16 +584,16 @@ class HintStore:
                 if page:
                     ranges[page[-1].digest] = last
             count = _PAGE_HINTS
-        for space, place in strays:
+        for space, hint_id in strays:
             if space in unknown:
                 log.warning("a hint is unreadable and removed; nobody can tell whose it was")
-                engine.remove(place)
+                engine.remove(hint_id)
 
 
-def _decoded(value: bytes | bytearray | None, name: bytes, place: bytes) -> Hint | None:
+def _decoded(value: bytes | bytearray | None, name: bytes, hint_id: bytes) -> Hint | None:
     """Decode a stored hint; None if it is unreadable or malformed."""
     try:
-        return None if value is None else decode(value, name, place)
+        return None if value is None else decode(value, name, hint_id)
     except CorruptRecord as error:
         log.warning("what is stored in the place of a hint makes no sense: %s", error)
         return None

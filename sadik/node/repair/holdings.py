@@ -1,4 +1,8 @@
-"""This node's data as exchanges see it: trees, lists of keys, version sets, and the merge of others' sets."""
+"""The local replica as anti-entropy sees it: Merkle trees, key listings, version sets and merging.
+
+Both sides of an exchange (``exchange_comparison.py``, ``exchange_answers.py``) access their data through
+``ExchangeStore``. A leaf of a tree holds the sum of the fingerprints of its keys' version sets.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from sadik.node.repair.oversized import OversizedSets
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
 WithoutForgotten = Callable[[bytes, bytes, bool], bytes]
-"""``Collector.without_forgotten``, which takes a name, a version set, and whether to forget by age alone."""
+"""Strips purgeable tombstones. Takes a name, a version set, and whether to purge by age alone."""
 
 
 class LocalKey(NamedTuple):
@@ -28,7 +32,7 @@ class LocalKey(NamedTuple):
     Attributes:
         name: Empty when nothing is stored, or nothing that can be read.
         stored: The version set without collectable garbage, which both sides compare. It is ``b""`` for an
-            absent key, and None for an unreadable or doubted one.
+            absent key, and None if the record is unreadable or may have been in a lost region of the log.
         whole: The whole version set, which is sent if the sides differ. Its garbage may cover an old value
             that the other side still has.
         listed: Fingerprint of all that is stored, as in trees and listings.
@@ -48,11 +52,10 @@ class ExchangeStore:
     """Reads, lists and merges this node's keys for Merkle comparisons.
 
     Args:
-        merge: Stores the merge of each item with what is there; a status of ``kernels.replica.merge``
-            for each, or another one where it is not stored.
-        without_forgotten: Takes deletes that every node may forget out of a version set. Otherwise one node's
-            collector would remove an old delete, and the exchange with another node would bring it back, for
-            ever.
+        merge: Merges each item into the local replica. Returns a status of ``kernels.replica.merge`` for
+            each, or another status if the item was not stored.
+        without_forgotten: Strips from a version set the tombstones that every node may purge. Otherwise one
+            node's garbage collector would purge a tombstone, and anti-entropy would bring it back, forever.
         hasher: ``BucketRegistry.hasher``.
 
     Attributes:
@@ -86,8 +89,8 @@ class ExchangeStore:
                 return LocalKey(b"", None, space=entry.space)
             if bucket_of(entry, self._buckets) is not None:
                 listed = versions.fingerprint(digest, entry.value)
-                left = self.without_forgotten(entry.name, entry.value, False)
-                return LocalKey(entry.name, left, listed, whole=bytes(entry.value))
+                without_garbage = self.without_forgotten(entry.name, entry.value, False)
+                return LocalKey(entry.name, without_garbage, listed, whole=bytes(entry.value))
         return LocalKey(b"", None if self.engine.in_doubt else b"")
 
     def unreadable_partitions(self) -> Container[int]:
@@ -97,19 +100,19 @@ class ExchangeStore:
         known = self.trees.unreadable.items()
         return {self.trees.partition_of(digest) for digest, is_lost in known if not is_lost}
 
-    def is_matched(self, held: LocalKey, theirs: bytes | None) -> bool:
+    def is_matched(self, local: LocalKey, theirs: bytes | None) -> bool:
         """Whether the peer has the same version set, or the same one after garbage collection by age.
 
         The peer may have collected tombstones that this node must keep while some node is down.
         """
-        if not held.stored or held.stored == theirs:
-            return held.stored == (theirs or b"")
-        return self.without_forgotten(held.name, held.stored, True) == theirs
+        if not local.stored or local.stored == theirs:
+            return local.stored == (theirs or b"")
+        return self.without_forgotten(local.name, local.stored, True) == theirs
 
     def list_keys(self, n: Copies, leaves: Sequence[int], after: bytes) -> Listing:
         """A page of the keys of buckets with property ``n`` in some leaves.
 
-        If a page covers a whole leaf, and the tree has another sum for that leaf, the tree is corrected.
+        As a side effect, the tree is corrected if the page covers a whole leaf and has another sum for it.
 
         Args:
             leaves: Numbers over all partitions, ascending.
@@ -174,7 +177,7 @@ class ExchangeStore:
         if first < stop and self.trees.are_built:
             width = 1 << self.trees.leaf_bits
             sums = self.trees.sums(n, first // width)[first % width :]
-            for leaf, held in zip(range(first, stop), sums, strict=False):
+            for leaf, tree_sum in zip(range(first, stop), sums, strict=False):
                 total = totals.get(leaf, 0) % (1 << 64)
-                if held != total:
-                    self.trees.correct(n, leaf, held, total)
+                if tree_sum != total:
+                    self.trees.correct(n, leaf, tree_sum, total)

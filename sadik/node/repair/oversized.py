@@ -1,7 +1,8 @@
-"""Version sets that fit into no message between nodes.
+"""Handling of version sets that exceed the size limit of an internode message.
 
-Each side of a split may give a key siblings up to the limit, and their merge may exceed a message. Repair and
-moves pass over such a key, so that it holds up no other key. ``sadik doctor`` names it.
+Each side of a network partition may give a key siblings up to the limit, so their merge may exceed a message.
+Hinted handoff, anti-entropy and rebalancing skip such a key, so that it blocks no other key. ``sadik doctor``
+reports it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from sadik.storage.engine import Engine
 log = logging.getLogger("sadik.exchange")
 
 _HEAD_BYTES: Final = 128 << 10
-"""The room in a message for a name of 64 KiB, and for the heads of all its items."""
+"""The bytes of a message that are reserved for a name of 64 KiB and the headers of all items."""
 _NOTED_MAX: Final = 16
 
 
@@ -55,12 +56,12 @@ class OversizedSets:
     def keys(self) -> list[OversizedKey]:
         """The remembered keys that are still too large."""
         for digest in list(self._noted):
-            if not any(len(one.value or b"") > self.bytes_max for one in self._engine.entries(digest)):
+            if not any(len(entry.value or b"") > self.bytes_max for entry in self._engine.entries(digest)):
                 del self._noted[digest]
         return list(self._noted.values())
 
     async def send(self, push: Callable[[list[Item]], Awaitable[bytes]], items: Sequence[Item]) -> bytes:
-        """Push items in messages that a link takes. An item that fits into none has the status LIMIT."""
+        """Push items in one message, or else one by one. An oversized item gets the status LIMIT."""
         if sum([len(name) + len(stored) for _, name, stored in items]) <= self.bytes_max:
             return await push(list(items))
-        return bytes([(await push([one]))[0] if self.fits(one) else replica.LIMIT for one in items])
+        return bytes([(await push([item]))[0] if self.fits(item) else replica.LIMIT for item in items])

@@ -1,4 +1,7 @@
-"""Version sets sent for repair, one awaited packet at a time on the bulk lane."""
+"""Sends version sets to a replica for hinted handoff, anti-entropy and bucket conversions.
+
+A *push* is one REPAIRS call on the bulk lane, whose reply has a status for each version set.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from sadik.node.data.items import EXCHANGE, HINT, READ_REPAIR, Item, encode_item
 from sadik.node.repair import exchange_messages as messages
 
 REASONS: Final = {"hint": HINT, "exchange": EXCHANGE, "conversion": EXCHANGE}
-"""Reasons for pushing sets, as packets number them."""
+"""The code in the packet header for each reason for a push."""
 TIMEOUT_MS: Final = {"hint": 60_000, "exchange": 5_000, "conversion": 60_000}
 """The time-out of a push for each reason. A push of hints waits for a sync."""
 
@@ -39,7 +42,10 @@ async def push(peers: Peers, node: NodeId, items: Sequence[Item], reason: str) -
 
 
 def share(peers: Peers, nodes: Sequence[NodeId], item: Item) -> None:
-    """Send a version set to those nodes that have a link, ahead of later replies. Nobody waits for it."""
+    """Send a version set to the connected ones of ``nodes``, without waiting for a reply.
+
+    Links are FIFO, so it arrives before any reply that this node sends later.
+    """
     packet = encode_items([item], READ_REPAIR)
     for node in nodes:
         peers.send(node, Kind.SETS, peers.next_request(), (packet,))
@@ -53,20 +59,20 @@ async def push_missed(peers: Peers, view: View, node: NodeId, items: Sequence[It
         b"".join([key for key, _, _ in items]),
         [versions.fingerprint(k, s) for k, _, s in items],
     )
-    question = messages.Same(view.layout.mark, digests, messages.pack(fingerprints, 8))
+    request = messages.Same(view.layout.mark, digests, messages.pack(fingerprints, 8))
 
     async def call(payload: bytes) -> bytes:
         return await peers.call(node, Kind.EXCHANGE, payload, timeout_ms=TIMEOUT_MS["hint"], lane=BULK)
 
     try:
-        flags = (await messages.ask(call, question, messages.Flags)).flags
+        flags = (await messages.ask(call, request, messages.Flags)).flags
     except Unavailable:
         # The two nodes know different layouts at the moment.
         flags = b""
-    lacking = [place for place in range(len(items)) if flags[place : place + 1] != bytes((messages.EQUAL,))]
+    lacking = [index for index in range(len(items)) if flags[index : index + 1] != bytes((messages.EQUAL,))]
     statuses = bytearray(len(items))
     if lacking:
-        found = await push(peers, node, [items[place] for place in lacking], "hint")
-        for place, status in zip(lacking, found, strict=True):
-            statuses[place] = status
+        pushed = await push(peers, node, [items[index] for index in lacking], "hint")
+        for position, status in zip(lacking, pushed, strict=True):
+            statuses[position] = status
     return bytes(statuses)

@@ -1,15 +1,16 @@
-"""Repairs this node's unreadable records from all other replicas.
+"""Repairs this node's unreadable records from all other replicas, at the end of an anti-entropy round.
 
-The versions of all other replicas are merged into the record's place. An exchange would bring only one
-replica's version, which may be stale. All replicas are asked even if something has replaced the record
-meanwhile, because that may be an old hint.
+The record is replaced by the merge of the versions of all other replicas. An ordinary exchange would bring
+only one replica's version, which may be stale. All replicas are asked even if the record has been overwritten
+meanwhile, because an old hint may have overwritten it.
 
-A corrupt record may be the only copy, such as a write that no quorum has acknowledged. It would stay an error
-until a client writes the key again. So it is given up once every other replica has answered that the key is
-absent, unless the disk may read it later.
+A corrupt record may be the only copy, such as a write that no quorum has acknowledged. Reads of it would fail
+until a client writes the key again. So it is *given up* (removed) once every other replica has answered that
+the key is absent, unless the disk error may be transient.
 
-The replicas for every bucket's N are asked. A record is never given up if it may belong to a bucket with a
-single copy. Its space tells the bucket, if the engine still knows the space.
+The record's bucket may be unknown, so the replicas for every bucket's N are asked. A record is never given up
+if it may belong to a bucket with N=1. The record's space identifies its bucket, if the engine still knows the
+space.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ class UnreadableRecords:
     """Repairs unreadable records from the other replicas, or gives them up.
 
     Args:
-        call: Sends a node an EXCHANGE call; gives the reply's payload.
-        copies: Gives the N of the bucket in a space, or of all buckets for an unknown space.
+        call: Sends a node an EXCHANGE call, and returns the reply's payload.
+        copies: Returns the N of the bucket in a space, or of all buckets for an unknown space.
     """
 
     def __init__(
@@ -60,38 +61,41 @@ class UnreadableRecords:
             StorageError: The engine refused; the others are left for later, too.
         """
         known = self._holdings.trees.unreadable
-        # A node that does not answer is not asked again and again.
+        # A node that has failed to respond is not asked again in this round.
         silent: set[NodeId] = set()
-        copies = [*self._copies(0), *(one.before for one in view.layout.resized)]
+        copies = [*self._copies(0), *(resize.before for resize in view.layout.resized)]
         for digest in list(known):
             partition = view.partition_of(digest)
-            nodes = dict.fromkeys(node for one in copies for node in view.owners(partition, one))
+            nodes = dict.fromkeys(node for n in copies for node in view.owners(partition, n))
             me = view.nodes[view.me] if view.me >= 0 else None
-            # There is nobody to ask if this node is no replica of the key, or its only one.
+            # No node can be asked if this node is not a replica of the key, or is its only one.
             if others := [node for node in nodes if node != me] if me in nodes else []:
                 if not silent.isdisjoint(others):
                     continue
-                held = self._holdings.look(digest)
-                found = await self._ask_all(digest, held.stored or b"", others, silent)
-                if found is None or not self._repair(digest, held, found, progress):
-                    # A single copy stays an error; a move must not wait for it.
-                    known[digest] |= found == [] and self._holdings.engine.is_rotten(digest)
+                local = self._holdings.look(digest)
+                versions_found = await self._ask_all(digest, local.stored or b"", others, silent)
+                if versions_found is None or not self._repair(digest, local, versions_found, progress):
+                    # Mark a corrupt only copy as lost. Reads still fail, but rebalancing must not wait for
+                    # it.
+                    known[digest] |= versions_found == [] and self._holdings.engine.is_rotten(digest)
                     continue
             del known[digest]
 
-    def _repair(self, digest: bytes, held: LocalKey, found: list[Item], progress: ExchangeProgress) -> bool:
+    def _repair(
+        self, digest: bytes, local: LocalKey, peer_sets: list[Item], progress: ExchangeProgress
+    ) -> bool:
         """Merge the other replicas' versions of a key, or give its record up. Returns True when done.
 
-        If ``held`` was readable, an empty ``found`` means that the others have the same, not that they have
-        nothing.
+        If ``local`` was readable, an empty ``peer_sets`` means that the other replicas have nothing
+        different, not that they lack the key.
         """
-        if found:
-            status = self._holdings.merge(found)
+        if peer_sets:
+            status = self._holdings.merge(peer_sets)
             progress.keys_repaired += replica.MERGED in status
             return max(status) <= replica.KNOWN
         engine = self._holdings.engine
-        is_unreadable = held.stored is None and self._holdings.look(digest).stored is None
-        if is_unreadable and self.may_give_up(held.space) and engine.is_rotten(digest):
+        is_unreadable = local.stored is None and self._holdings.look(digest).stored is None
+        if is_unreadable and self.may_give_up(local.space) and engine.is_rotten(digest):
             engine.remove(digest)
             progress.keys_given_up += 1
             log.warning("%s is unreadable and given up: no other replica has it", digest.hex())
@@ -102,18 +106,18 @@ class UnreadableRecords:
     ) -> list[Item] | None:
         """The other replicas' version sets of a key that differ from ``stored``; None if one fails."""
         ours = messages.pack([versions.fingerprint(digest, stored)], 8)
-        question = messages.Sets(digest, ours, messages.pack([0], 8))
-        found: list[Item] = []
+        request = messages.Sets(digest, ours, messages.pack([0], 8))
+        peer_sets: list[Item] = []
         for node in others:
             try:
-                reply = await messages.ask(partial(self._call, node), question, messages.Items)
+                reply = await messages.ask(partial(self._call, node), request, messages.Items)
                 answers = read_items([digest], reply, self._holdings)
             except SadikError as error:
                 log.debug("node %s does not say whether it has %s: %s", node, digest.hex(), error)
                 silent.add(node)
                 return None
-            if not answers or ((theirs := answers[0]) is not None and theirs.stored is None):
+            if not answers or ((remote := answers[0]) is not None and remote.stored is None):
                 return None
-            if theirs is not None and theirs.stored:
-                found.append((digest, theirs.name, theirs.whole))
-        return found
+            if remote is not None and remote.stored:
+                peer_sets.append((digest, remote.name, remote.whole))
+        return peer_sets

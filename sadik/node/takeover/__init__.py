@@ -1,4 +1,5 @@
-"""Takeover: another replica coordinates a key at any moment, and no two acknowledged updates miss each other.
+"""Takeover (coordinator failover): changes a key's coordinator without losing the order of its updates.
 
-Read ``agreement.py`` first, which has the rules. Decision 27 has the proof.
+Another replica can take a key over at any moment, and of two acknowledged updates one always sees the other.
+Read ``agreement.py`` first, which has the protocol. Decision 27 has the proof.
 """

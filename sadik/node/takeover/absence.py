@@ -1,7 +1,8 @@
-"""The time for which a passed-over node stays out. No answer to a client depends on it.
+"""The backoff that decides how long a demoted node waits before it coordinates again.
 
-A node takes itself back in when it has caught up, and has been well for a while. That while doubles with each
-relapse, so a node that stalls again and again delays clients only once.
+A node ends its own demotion (``scopes.py``) once it has caught up and has been healthy for the backoff
+period. The period doubles with each relapse, so a node that stalls repeatedly delays clients only once. The
+correctness of replies does not depend on this timing.
 """
 
 from __future__ import annotations
@@ -14,15 +15,15 @@ SLOW: Final = "it is much slower than its peers"
 OVERLOADED: Final = "too many of its requests wait for other nodes"
 
 _FIRST_PATIENCES: Final = 10
-"""The first while, in multiples of ``--takeover-ms``."""
+"""The first backoff period, in multiples of ``--takeover-ms``."""
 _DOUBLINGS_MAX: Final = 6
 
 
 class Absence:
-    """Decides when this node returns. After its start it waits only to catch up.
+    """Decides when this node ends its demotion. After startup it waits only until it has caught up.
 
     Attributes:
-        reason: Why the node was last passed over.
+        reason: Why the node was last demoted.
     """
 
     def __init__(self, patience_ns: int, now_ns: int) -> None:
@@ -32,7 +33,7 @@ class Absence:
         self._well_ns = self._returned_ns = now_ns
 
     def begin(self, reason: str, now_ns: int) -> None:
-        """The node is passed over. That is a relapse unless it has been in for the longest while."""
+        """Start a demotion. The backoff doubles if the last one ended within the longest period."""
         longest_ns = self._first_ns << _DOUBLINGS_MAX
         is_relapse = now_ns - self._returned_ns < longest_ns
         self._while_ns = min(max(2 * self._while_ns * is_relapse, self._first_ns), longest_ns)

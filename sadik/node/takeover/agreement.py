@@ -1,19 +1,36 @@
-"""The rules by which the coordinator of a key changes. They use no clock and no time-out.
+"""The takeover protocol: the rules by which the coordinator of a key changes, without clocks or timeouts.
 
-1. **A view precedes all later messages** on each link, and is stored before it is used. So a replica takes
-   over the asker's view before it answers, and a coordinator hears of that view before the replica confirms.
-2. **A node that gains a key waits** until each node that is not passed over has told of the same terms, and
-   has ended its earlier updates. The keys that a node keeps never wait. Neither do those of a passed-over
-   node.
-3. **A coordinator that learns that it is passed over acknowledges no update** that lacks its quorum then,
-   unless the key has no conflict (``conflicts.py``). For an update that a passed-over node has begun, any
-   change of the terms or of the broken links counts so.
+**Purpose.** One coordinator orders the updates (read-modify-writes) of a key: normally its first primary that
+is not *demoted*. Failover must be fast, so a false suspicion must not produce two orders. ``scopes.py``
+decides who is demoted, and ``service.py`` sends the messages.
+
+**Messages** (``messages.py``). Each node reports its *view* to its peers whenever the view changes. It has
+the node's *terms*, which are the inputs to routing that all nodes must share, and unrelated to Raft's terms:
+an *epoch* per node (odd while that node is demoted), the layout, and the buckets' routing modes. The view
+also says whether the sender is *drained*, that is, has finished the updates that it began under earlier
+terms.
+
+**States.** New terms are unconfirmed at first (``Agreement.earlier`` is not empty), and updates of the keys
+that this node has *gained*, as their new coordinator, wait. ``confirm`` releases them. Terms that only demote
+further nodes need no confirmation.
+
+**Invariants.**
+
+1. **A view precedes all later messages** on each link, and is stored before it is used. So a replica merges
+   the view of a request's sender before it responds, and a coordinator learns that view before the replica
+   acknowledges its update.
+2. **A node that gains a key waits** until each undemoted node has reported the same terms, and is drained.
+   The keys that a node keeps never wait. Neither do those that it takes from a demoted node.
+3. **A coordinator that learns of its demotion acknowledges no update** that lacks its quorum at that moment,
+   unless no other primary has used the key (``conflicts.py``). For an update that a demoted node has begun,
+   any change of the terms or of the broken links counts as such a demotion.
 4. **A demoted node begins no update while a linked node has another layout.** It coordinates a key only if
    all primaries are demoted. Rule 2 waits for none of them, so each layout could have its own coordinator.
-5. **Nodes that return concurrently treat all their keys as gained.** Each has taken the other for demoted,
-   so both may have begun updates of a key.
+5. **Nodes that return (end their demotion) concurrently treat all their keys as gained.** Each has taken the
+   other for demoted, so both may have begun updates of a key.
 
-A node without a majority waits only for the nodes that it reaches, as a side of a split must.
+A node without a majority waits only for the nodes that it reaches, so that each side of a network partition
+stays available.
 """
 
 from __future__ import annotations
@@ -29,35 +46,36 @@ from sadik.node.takeover.messages import Terms, ToldView
 
 
 class Change(Enum):
-    """The effect of new terms on the updates that are under way at this node."""
+    """The effect of new terms on this node's updates in flight."""
 
     NONE = 0
-    """Only other nodes are passed over, so this node keeps its keys."""
+    """Nothing has changed, or only other nodes were demoted, so this node keeps its keys."""
     DRAIN = 1
-    """This node may lose keys. Their next coordinators wait for it."""
+    """This node may lose keys. Their next coordinators wait until it has drained its updates (rule 2)."""
     DOUBT = 2
-    """This node is passed over, so nobody waits for it."""
+    """This node is or was demoted, so no node waits for it. Its updates must be validated (rule 3)."""
 
 
 def merged(epochs: dict[NodeId, int], others: Mapping[NodeId, int]) -> dict[NodeId, int]:
-    """The greater epoch of each node, in the order of the names."""
+    """Merge two epoch vectors by their maximum per node. The result is sorted by node id."""
     if others.items() <= epochs.items():
         return epochs
     return {node: max(epochs.get(node, 0), others.get(node, 0)) for node in sorted({*epochs, *others})}
 
 
 def passing_over(epochs: dict[NodeId, int], nodes: Collection[NodeId]) -> dict[NodeId, int]:
-    """The epochs in which some further nodes are passed over."""
+    """Return ``epochs`` with ``nodes`` demoted, by raising each even epoch to the next odd one."""
     return merged(epochs, {node: epochs.get(node, 0) | 1 for node in nodes})
 
 
 class Agreement:
-    """This node's terms, those that the linked nodes have told, and the keys that must wait.
+    """The takeover state of one scope: this node's terms, its peers' views, and what is unconfirmed.
 
     Attributes:
-        told: The latest view of each linked node that has told one.
-        choice: The present choice of coordinators.
-        earlier: The choices since the last confirmed one; empty if the present one is confirmed.
+        told: The latest view that each linked node has reported.
+        choice: The current inputs from which each key's coordinator is computed.
+        earlier: The previous values of ``choice`` since the last confirmed one; empty if the current one is
+            confirmed. Comparing them with ``choice`` shows which keys this node has gained.
         tag: A digest of the terms.
     """
 
@@ -73,7 +91,7 @@ class Agreement:
         self._has_rival = False
 
     def adopt(self, terms: Terms, choice: Choice) -> Change:
-        """Go on with new terms, or with a new choice under the same terms."""
+        """Switch to new terms or routing inputs, and return the effect on the updates in flight."""
         before, only_passes_over = self.terms, _only_passes_over(self.terms, terms)
         if (self.earlier or not only_passes_over) and self.choice not in self.earlier:
             self.earlier += (self.choice,)
@@ -81,7 +99,7 @@ class Agreement:
         self.terms, self.choice = terms, choice
         self._find_rivals(before)
         if terms == before:
-            # Among passed-over primaries the links decide which one coordinates.
+            # If all primaries are demoted, the links between them decide which one coordinates.
             return Change.DOUBT if has_other_links and terms.is_passed_over(self._me) else Change.NONE
         self.tag = _tag_of(terms)
         if before.is_passed_over(self._me) or terms.is_passed_over(self._me):
@@ -89,7 +107,7 @@ class Agreement:
         return Change.NONE if only_passes_over else Change.DRAIN
 
     def _find_rivals(self, before: Terms) -> None:
-        """Detect a node that has returned concurrently with this one. All keys then wait for ``confirm``."""
+        """Detect a node that has returned concurrently (rule 5). All keys then wait for ``confirm``."""
         terms, me = self.terms, self._me
         if before.is_passed_over(me) and not terms.is_passed_over(me):
             self._unaware = {node for node in before.epochs if node != me and before.is_passed_over(node)}
@@ -114,12 +132,12 @@ class Agreement:
         return self._has_rival or self.awaits_layout
 
     def agrees(self, node: NodeId) -> bool:
-        """Whether a node has told of the present terms, and has ended its earlier updates."""
-        told = self.told.get(node)
-        return told is not None and told.is_drained and told.terms == self.terms
+        """Whether a node has reported the current terms, and has drained its earlier updates."""
+        view = self.told.get(node)
+        return view is not None and view.is_drained and view.terms == self.terms
 
     def lagging(self, members: Collection[NodeId]) -> list[NodeId]:
-        """The members of the scope that gained keys must wait for."""
+        """Return the undemoted ``members`` that gained keys must still wait for (rule 2)."""
         view, missing = self.choice.view, self.choice.missing
         return [
             node
@@ -130,15 +148,15 @@ class Agreement:
 
     def disagreeing(self) -> frozenset[NodeId]:
         """The linked nodes that know another layout or other buckets."""
-        return frozenset(node for node, told in self.told.items() if not told.terms.has_facts_of(self.terms))
+        return frozenset(node for node, view in self.told.items() if not view.terms.has_facts_of(self.terms))
 
     def confirm(self) -> None:
-        """Let the gained keys go on. No node may be ``lagging``."""
+        """Release the updates of gained keys. The caller must check that no node is ``lagging``."""
         self.earlier, self._has_rival = (), False
 
 
 def _only_passes_over(before: Terms, after: Terms) -> bool:
-    """Whether no node has come back between two terms, and nothing else has changed."""
+    """Whether ``after`` differs from ``before`` at most by further demotions."""
     return after.has_facts_of(before) and all(
         epoch <= before.epochs.get(node, 0) | 1 for node, epoch in after.epochs.items()
     )

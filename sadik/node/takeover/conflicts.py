@@ -1,9 +1,17 @@
-"""The updates that are under way while the terms change.
+"""Drains and validates the updates that are in flight when coordinators change.
 
-A next coordinator waits until they have their quorum. If it has not waited, the updates are *doubted*: their
-answers are held back, and the other primaries are asked whether they have used the keys meanwhile. An update
-with a quorum is seen by all that begin later. So it is acknowledged if no primary has used its key, and a
-wrong suspicion mostly costs one round trip. Otherwise its outcome is unknown.
+This implements rules 2 and 3 of ``agreement.py`` at the old coordinator, for ``service.py``. Normally the
+next coordinator waits until these updates have their quorum. It does not wait for a demoted node, so that
+node *doubts* its updates:
+
+1. It holds back their replies to clients.
+2. Once their quorums are decided, it sends CONFLICTS to the keys' other primaries. Each returns those of the
+   keys that it has used meanwhile.
+3. It acknowledges an update if no primary has used its key. That is safe, because an update with a quorum is
+   seen by all updates that begin later. After a conflict or a missing reply, the client gets an error that
+   says that the outcome is unknown.
+
+A false suspicion thus mostly costs one round trip.
 """
 
 from __future__ import annotations
@@ -27,10 +35,10 @@ _UPDATING: Final = (columns.ADD, columns.DELETE, columns.MAKE, columns.CLAIM, co
 
 
 class EarlierUpdates:
-    """Follows the batches with updates that began under earlier terms, until each is decided.
+    """Tracks the pending batches whose updates began under earlier terms, until each is decided.
 
     Args:
-        on_checked: Called when the answers of a doubted batch have left.
+        on_checked: Called when a batch has been validated and its client replies are released.
     """
 
     def __init__(self, batches: Batches, peers: Peers, on_checked: Callable[[], None]) -> None:
@@ -38,7 +46,7 @@ class EarlierUpdates:
         self._peers = peers
         self._on_checked = on_checked
         self._waiting: dict[Flight, None] = {}
-        # By batch, the number of nodes that are asked for conflicts and have not answered.
+        # By batch under validation, the number of outstanding replies to CONFLICTS.
         self._checked: dict[Flight, int] = {}
         peers.serve(Kind.CONFLICTS, self._serve)
 
@@ -47,56 +55,60 @@ class EarlierUpdates:
         return not (self._waiting or self._checked)
 
     def add(self) -> None:
-        """Follow all updates that are under way now."""
-        self._waiting |= dict.fromkeys(one for one in self._batches.quorums.flying if one.routes is not None)
+        """Start tracking all batches with updates that are in flight now."""
+        self._waiting |= dict.fromkeys(
+            batch for batch in self._batches.quorums.flying if batch.routes is not None
+        )
 
     def doubt(self, is_doubted: Callable[[Flight], bool]) -> None:
-        """Hold back the answers of some of the batches with updates."""
+        """Hold back the client replies of the selected batches, until they have been validated."""
         self.add()
         for flight in self._waiting:
             if flight.held_runs is None and flight.routes is not None and is_doubted(flight):
                 flight.held_runs = []
 
     def look(self) -> None:
-        """End the wait for the batches whose quorums are decided, and check the doubted ones."""
-        for flight in [one for one in self._waiting if not one.tally.waiting]:
+        """Stop waiting for batches whose quorums are decided, and validate those that are held back."""
+        for flight in [batch for batch in self._waiting if not batch.tally.waiting]:
             del self._waiting[flight]
             routes, flight.routes = flight.routes, None
             if flight.held_runs is not None and routes is not None:
                 self._check(flight, routes)
 
     def _check(self, flight: Flight, routes: Routes) -> None:
+        """Ask the other primaries whether they have used the keys of a batch's updates."""
+        # The count starts at 1, so that it cannot reach 0 before all requests are sent.
         self._checked[flight] = 1
         keys = keys_of(flight.batch)
         timeout_ms = max((self._batches.deadline_ns() - self._batches.now_ns()) // 1_000_000, 1)
         for node, index in self._rivals(flight, routes).items():
             request = ConflictsRequest(keys[index].tobytes(), routes.view.layout.mark)
             self._checked[flight] += 1
-            done = partial(self._on_answer, flight, node, index)
+            callback = partial(self._on_answer, flight, node, index)
             try:
-                self._peers.ask(node, Kind.CONFLICTS, encode(request), timeout_ms, done)
+                self._peers.ask(node, Kind.CONFLICTS, encode(request), timeout_ms, callback)
             except SadikError as error:
-                done(error)
+                callback(error)
         self._count(flight)
 
     def _rivals(self, flight: Flight, routes: Routes) -> dict[NodeId, list[int]]:
-        """The other primaries of a batch's updates, each with its operations.
+        """Return the other primaries of a batch's updates, each with the indices of its operations.
 
-        A node that no node reaches, and that has been demoted all the time, has coordinated nothing. In the
-        scope of a site, only the nodes of that site are rivals.
+        A node is left out if it has been demoted all the time and no node reaches it, because it has
+        coordinated nothing. In the scope of a site, only the nodes of that site can be rival coordinators.
         """
-        view, now, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
+        view, current, rivals = routes.view, self._batches.routes, dict[NodeId, list[int]]()
         for i in _updates_of(flight.batch):
             bucket, partition = flight.bucket(i), view.partition_of(flight.batch.digest(i))
             scope = routes.of(bucket)
-            epochs = (now if scope is routes else now.site or now).epochs
+            epochs = (current if scope is routes else current.site or current).epochs
             for node in () if bucket.is_exact else view.owners(partition, bucket.properties.n, bucket.name):
                 if scope is not routes and view.sites[view.nodes.index(node)]:
                     continue
                 epoch = scope.epochs.get(node, 0)
-                is_running = self._peers.is_up(node) or node in now.indirect
-                is_out = epoch % 2 and epoch == epochs.get(node) and not is_running
-                if node != self._batches.node and not is_out:
+                is_running = self._peers.is_up(node) or node in current.indirect
+                is_idle = epoch % 2 and epoch == epochs.get(node) and not is_running
+                if node != self._batches.node and not is_idle:
                     rivals.setdefault(node, []).append(i)
         return rivals
 
@@ -109,7 +121,7 @@ class EarlierUpdates:
             self._on_checked()
 
     def _count(self, flight: Flight) -> bool:
-        """Count one answer. Returns True after the last one, and lets the batch's answers leave then."""
+        """Count one reply to CONFLICTS. After the last one, release the client replies and return True."""
         self._checked[flight] -= 1
         if self._checked[flight]:
             return False
@@ -120,20 +132,24 @@ class EarlierUpdates:
         return True
 
     def _serve(self, node: NodeId, payload: bytes) -> bytes:
+        """Answer CONFLICTS: return those of the sender's keys that may have been used here meanwhile."""
         request = decoded(payload, ConflictsRequest)
-        # In a later layout a key may have primaries that the sender does not ask.
+        # In a later layout a key may have primaries that the sender does not ask, so all keys conflict.
         if self._batches.view.layout.mark > request.layout:
             return request.keys
         return self._batches.touched.among(node, request.keys)
 
 
 def _updates_of(batch: columns.Batch) -> Iterable[int]:
-    """The writes that this node has done on the keys with an update. A commit has only such keys."""
-    done = [
+    """Return the indices of the locally applied writes to keys that the batch also updates.
+
+    A batch without an update operation is the commit of a transaction, and all of its writes count.
+    """
+    writes = [
         i
         for i in range(batch.count)
         if batch.kinds[i] & columns.WRITES and batch.places[i] == columns.HERE and batch.set(i)
     ]
     keys = keys_of(batch).tolist()
     updated = {keys[i] for i in range(batch.count) if batch.kinds[i] in _UPDATING}
-    return [i for i in done if keys[i] in updated or not updated]
+    return [i for i in writes if keys[i] in updated or not updated]

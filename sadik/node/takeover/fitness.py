@@ -1,4 +1,7 @@
-"""This node's fitness to coordinate: its health, its speed, and the data that it is refilling."""
+"""Decides whether this node is fit to coordinate, from its health, its speed and its missing data.
+
+``service.py`` reads the result, and an unfit node demotes itself (``scopes.py``).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class Refill(Enum):
 
 
 class Fitness:
-    """Decides whether this node should step aside.
+    """Decides whether this node should demote itself.
 
     Attributes:
         is_slow: This node is starved of CPU time while most of its peers keep up.
@@ -32,7 +35,7 @@ class Fitness:
 
     @property
     def reason(self) -> str:
-        """The reason why this node should step aside, or ``""``."""
+        """The reason why this node should demote itself, or ``""``."""
         batches = self._batches
         return batches.health.reason or (OVERLOADED if batches.overload() else SLOW * self.is_slow)
 

@@ -1,15 +1,17 @@
-"""The steps by which a node that is told to stop leaves its work to the others, so that no request fails.
+"""Graceful shutdown: a stopping node hands its work over to its peers, so that no request fails.
 
-``begin`` comes before the node closes its ports for clients:
+``begin`` runs before the node closes its client ports:
 
 1. Features finish the work that only this node knows of (``Feature.drain``).
-2. It counts itself as degraded, and so steps aside (``node/takeover``).
+2. The node declares itself degraded, and so demotes itself (``scopes.py``).
 
-``finish`` comes before the node closes its links. The node gives up the exact partitions that it still owns,
-and waits for their next owners. Then each other node takes this one out of its view, and answers when none of
-its requests waits for this one.
+``finish`` runs before the node closes its internode links:
 
-Each wait has a time limit, because another node may hang.
+3. It resigns as the leader of strongly consistent partitions, and waits for their next leaders.
+4. It sends STOPPING to each peer. The peer removes this node from its view, and replies once none of its own
+   requests is waiting for this node.
+
+Each wait has a timeout, because a peer may hang.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ class HandOver:
         return min(self._drain_ms, self._fast_step_ms + self._peers.limits.extra_ms(_STEP_ROUND_TRIPS))
 
     async def begin(self) -> None:
-        """Let other nodes coordinate in the place of this one. It goes on as a replica."""
+        """Let other nodes coordinate this node's keys. This node continues to serve as a replica."""
         if not self._members.linked():
             return
         for feature in self._features:
@@ -84,9 +86,11 @@ class HandOver:
         self._members.note_stop(node)
         # Two nodes that stop at the same time must not wait for each other's answer.
         calls = {number for number, kind in self._peers.calls_to(node).items() if kind != Kind.STOPPING}
-        shares = {number for number, one in self._asked.items() if node in (one.node, one.relay)}
+        requests = {
+            number for number, request in self._asked.items() if node in (request.node, request.relay)
+        }
         await until(
-            lambda: shares.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
+            lambda: requests.isdisjoint(self._asked) and calls.isdisjoint(self._peers.calls_to(node)),
             self._request_ms,
         )
         return b""

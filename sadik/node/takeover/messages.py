@@ -1,4 +1,7 @@
-"""The view that a node tells in its heartbeats, and the question for conflicts."""
+"""The takeover view that each node reports in its heartbeats. ``agreement.py`` describes the protocol.
+
+It is not the ``View`` of ``members/view.py``, which holds the layout and the live nodes.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +11,19 @@ from sadik.comms.messages import Packed, Unsigned
 from sadik.ids import NodeId
 
 SiteOrder = tuple[Unsigned, tuple[str, ...]]
-"""A version, and the sites by their distance from one site. The greater order wins."""
+"""A version number, and the sites ordered by distance from one site. Merging takes the maximum."""
 Marks = dict[bytes, tuple[NodeId, ...]]
-"""By bucket, the primaries that may lack writes which another site has acknowledged in their place."""
+"""By bucket, the primaries marked as stale: they may lack writes that a fallback site acknowledged."""
 
 
 class Terms(Packed, frozen=True):
-    """The part of a view on which the nodes agree. Nodes with the same terms choose the same coordinators.
+    """The part of a view on which nodes must agree. Nodes with equal terms choose the same coordinators.
 
     Attributes:
-        epochs: A number for each node, which only rises; 0 if it is missing. While it is odd, the node is
-            passed over. Any node may make it odd, and only the node itself makes it even.
+        epochs: A counter per node that only rises; 0 if missing. While it is odd, the node is demoted. Any
+            node may make it odd, and only the node itself makes it even.
         layout: ``Layout.mark``.
-        buckets: A digest of the buckets that choose their coordinators in another way than the default.
+        buckets: A digest of the buckets that do not choose their coordinators in the default way.
     """
 
     epochs: dict[NodeId, Unsigned]
@@ -36,23 +39,25 @@ class Terms(Packed, frozen=True):
 
 
 class ToldView(Packed, frozen=True):
-    """The payload of a PING. A node sends it on each data link whenever it has changed.
+    """A node's takeover view, the payload of a PING. It is sent on each data link after every change.
 
     Attributes:
-        is_drained: No update is under way at the sender that these terms may give to another node.
-        reached: The nodes of the layout that are up for the sender, and not overdue.
+        terms: The sender's terms in the scope of the whole cluster.
+        is_drained: The sender has no update in flight whose key these terms may give to another node.
+        reached: The nodes of the layout that the sender considers up, and whose replies are not overdue.
         hinted: The demoted or stale nodes for which the sender keeps hints.
-        is_degraded: The sender takes no writes, or stops.
-        reason: Why the sender is passed over, as far as it knows.
-        is_refilling: The sender has lost its data, and does not have all of it again yet.
+        is_degraded: The sender accepts no writes, or is stopping.
+        reason: Why the sender is demoted, as far as it knows.
+        is_refilling: The sender has lost its data, and has not yet copied all of it back.
         fence, changes: See ``node/data/fence.py``.
         distances: The hops to nodes that the sender reaches only through other nodes (``reachability.py``).
-        site_epochs: Each node's epoch in the scope of its own site (``scopes.py``). None from version 0.4.0.
-        site_order: That of the sender's site.
-        is_starting: The sender has not returned in the scope of its site since its start.
+        site_epochs: Each node's epoch in the scope of its own site (``scopes.py``). None if the sender runs
+            version 0.4.0.
+        site_order: The ``SiteOrder`` of the sender's site.
+        is_starting: The sender has been demoted in the scope of its site ever since it started.
         is_busy: ``LoadMonitor.is_busy``.
-        marks: The sender's own (``stand_ins.py``). None if it cannot take part in a hand-over.
-        yielded: The buckets whose keys the sender leaves to another site, because it is stale.
+        marks: The sender's own stale marks (``stand_ins.py``). None if it cannot take part in a failback.
+        yielded: The buckets whose keys the sender leaves to another site, because it is stale itself.
         refills_caches: Like ``is_refilling``, but only for caches without ``w=local``.
     """
 

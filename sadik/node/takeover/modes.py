@@ -1,4 +1,7 @@
-"""The routing modes of all buckets, and the digest by which nodes compare them."""
+"""The buckets' routing modes, and the digest by which nodes check that they agree on them.
+
+A ``Mode`` holds the properties of a bucket that affect the choice of its coordinators.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ class BucketModes:
     """Tracks the buckets that do not choose their coordinators in the default way.
 
     Attributes:
-        by_name: Each change makes a new dict, because earlier choices of coordinators keep the old one.
+        by_name: Copied on each change, because earlier routing inputs still refer to the old dict.
         digest: ``Terms.buckets``.
     """
 
@@ -41,7 +44,8 @@ class BucketModes:
     def _digest_of(self, name: bytes) -> int:
         if name not in self.by_name:
             return 0
-        # Version 0.4.0 must get the same digest, and knows only these two modes. The stamp tells the rest.
+        # Version 0.4.0 must compute the same digest, and knows only these two modes. The bucket's timestamp
+        # covers any other difference.
         mode = "one" if self.by_name[name].updates == "one" else "anywhere"
         packed = msgspec.msgpack.encode((name, mode, self._stamps[name]))
         return int.from_bytes(digest.digest(packed)[:7], "big")

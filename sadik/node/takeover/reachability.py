@@ -1,7 +1,8 @@
-"""Derives from the peers' views which links are broken, and which nodes are up beyond them.
+"""Derives from the peers' views which links are broken, and which nodes are reachable only indirectly.
 
-Distances spread as in distance-vector routing, limited by the number of nodes. A node reports a distance only
-if one of its peers needs it, so a crash or a clean network partition causes no extra messages.
+Takeover counts a node as running while any path leads to it. Hop counts spread as in distance-vector routing,
+with the number of nodes as infinity. A node reports a distance only if one of its peers needs it, so a crash
+or a clean network partition causes no extra messages.
 """
 
 from __future__ import annotations
@@ -20,19 +21,19 @@ def reached_by(views: Collection[ToldView]) -> set[NodeId]:
 
 def distances(down: Collection[NodeId], views: Collection[ToldView], node_count: int) -> dict[NodeId, int]:
     """The number of hops to each node in ``down`` that the sender of one of the views can reach."""
-    found, reached = {}, reached_by(views if down else ())
+    hops_by_node, reached = {}, reached_by(views if down else ())
     reports = [view.distances for view in views if view.distances]
     for node in down:
-        paths = [1] if node in reached else [one.get(node, node_count) for one in reports]
+        paths = [1] if node in reached else [report.get(node, node_count) for report in reports]
         if (hops := 1 + min(paths, default=node_count)) < node_count:
-            found[node] = hops
-    return found
+            hops_by_node[node] = hops
+    return hops_by_node
 
 
 def distances_to_report(
     down: Collection[NodeId], peers: Mapping[NodeId, ToldView], node_count: int
 ) -> dict[NodeId, int]:
-    """The distances by way of peers that another peer has no link to."""
+    """Return the distances to ``down`` nodes via those peers that some other peer has no link to."""
     if not down:
         return {}
     common = set(peers).intersection(*[(peer, *view.reached) for peer, view in peers.items()])

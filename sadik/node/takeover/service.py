@@ -1,6 +1,9 @@
-"""Exchanges views with the other nodes, and gives the data path its routes.
+"""The takeover service: exchanges views with the peers, and publishes the routes of the data path.
 
-``agreement.py`` has the rules that keep the order of updates, and ``scopes.py`` decides who is demoted.
+Every event (a peer's view, a tick, a change of links, layout, buckets or health) leads to ``_step``. It
+advances the scopes, reports this node's view, publishes the new ``Routes`` (each key's coordinator), and
+validates updates in flight if necessary. ``agreement.py`` has the protocol and defines *terms*, *view* and
+*drained*. ``scopes.py`` decides who is demoted, and ``stand_ins.py`` handles failover between sites.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ MARKS: Final = "stale_replicas"
 
 _MS: Final = 1_000_000
 _POLL_S: Final = 0.004
-"""The time between two looks while commands wait, or earlier updates are under way."""
+"""The polling interval while commands are held, or updates from earlier terms are in flight."""
 _LINK_ROUND_TRIPS: Final = 6
 """The round trips in which a new link comes up and gossips."""
 _WINDOW_VIEWS: Final = 256
@@ -61,7 +64,7 @@ _Scope = TypeVar("_Scope", bound=Scope)
 
 
 class _Held(NamedTuple):
-    """Commands that wait for new routes, for the word of a silent node, or for their deadline."""
+    """Commands that wait for new routes, for a message from a silent node, or for their deadline."""
 
     resume: Callable[[], None]
     deadline_ns: int
@@ -69,16 +72,16 @@ class _Held(NamedTuple):
 
 
 class Takeover:
-    """Keeps this node's view, tells it to the other nodes, and merges theirs.
+    """Maintains this node's takeover view, reports it to the peers, and merges their views.
 
     Args:
         stored: The last values given to ``store``, by name.
 
     Attributes:
         is_silent: ``Links.is_silent``.
-        is_complete: Tells whether this node has all data that the running nodes can give it.
-        is_warm: Tells whether it has loaded what requests need. Until then it does not take its keys back.
-        on_health: Gets the nodes that should not coordinate, and those that were suspected just now.
+        is_complete: Returns whether this node has all data that the running nodes can give it.
+        is_warm: Returns whether this node has loaded what requests need. Until then it stays demoted.
+        on_health: Called with the nodes that should not coordinate, and those that are newly suspected.
         on_stale: Called while some node marks this one as stale.
     """
 
@@ -161,17 +164,17 @@ class Takeover:
         return any(begun_ns <= scope.changed_ns for scope in self._scopes)
 
     def reasons(self) -> dict[NodeId, str]:
-        """The nodes of the layout that are passed over, each with the reason."""
+        """Return the demoted nodes of the layout, each with the reason."""
         view, agreement, reasons = self._view, self._agreement, {}
         for node, is_up in zip(view.nodes, view.up, strict=True):
             if agreement.terms.is_passed_over(node):
-                told = self._told if node == self._me else agreement.told.get(node)
-                answer = told.reason if told is not None and node not in self._overdue else ""
+                reported = self._told if node == self._me else agreement.told.get(node)
+                answer = reported.reason if reported is not None and node not in self._overdue else ""
                 reasons[node] = (answer or "it is not responding") if is_up else "it is down"
         return reasons
 
     def impaired(self) -> set[NodeId]:
-        """The demoted nodes that are slow, silent or without some link. The others only wait to return."""
+        """Return the demoted nodes that are slow or have a broken link. The others only wait to return."""
         unlinked = {node for link in self._agreement.choice.topology.broken for node in link}
         return {node for node, reason in self.reasons().items() if reason == SLOW or node in unlinked}
 
@@ -181,13 +184,13 @@ class Takeover:
         self._poll_soon()
 
     async def next_routes(self, routes: Routes, deadline_ns: int) -> None:
-        """Return once there are other routes than these, or the time is over."""
+        """Wait until ``routes`` are no longer the current routes, or the deadline has passed."""
         if routes is self._batches.routes:
             changed = asyncio.Event()
             self.hold(changed.set, deadline_ns)
             await changed.wait()
 
-    # For the hand-over between sites.
+    # For failover and failback between sites.
 
     def enable_stand_ins(self) -> None:
         self.stand_ins.is_enabled = True
@@ -200,7 +203,7 @@ class Takeover:
         self._loop.call_soon(self._update)
 
     def needs_anti_entropy(self) -> bool:
-        """Return True if this node stands in for unavailable replicas, and has not run anti-entropy since."""
+        """Return True if this node serves for unavailable replicas, and has not run anti-entropy since."""
         routes = self._batches.routes
         servings = (routes.serving(self._buckets.get(name)) for name in self._modes.by_name)
         return any(serving and serving.needs_anti_entropy for serving in servings)
@@ -210,7 +213,7 @@ class Takeover:
         self._update()
 
     def ready_to_return(self) -> set[NodeId]:
-        """Return the fit nodes for which no hints wait. A hand-over needs this node to reach all others."""
+        """Return the fit nodes for which no hints wait; none unless this node reaches all running nodes."""
         choice = self._site.agreement.choice
         if self._overdue or choice.topology.indirect or choice.missing:
             return set()
@@ -218,17 +221,18 @@ class Takeover:
         return {self._me, *self._others(are_up=True)}.difference(choice.unfit, self._hints.waiting, *hinted)
 
     async def give_back(self, name: bytes, nodes: Collection[NodeId]) -> None:
-        """Remove this node's marks on nodes that have caught up, and wait until its peers know."""
+        """Remove this node's stale marks on nodes that have caught up, and wait until its peers know."""
         if name in self.stand_ins.marks:
             self.stand_ins.unmark(name, {*nodes}.difference(self._others(are_up=False)))
             self._update()
+            # A view precedes all later messages (rule 1), so any round trip proves that it has arrived.
             call = partial(self._peers.call, timeout_ms=self._timeout_ns // _MS)
             await wait_all(call(node, Kind.CONFLICTS, PROBE) for node in self._members.linked())
 
     # Events.
 
     def on_view(self, view: View) -> None:
-        """The layout, or who is up, has changed."""
+        """Handle a change of the layout or of the set of live nodes."""
         if not self._others(are_up=True):
             self._first_link_ns = self._now_ns()
         self._view = view
@@ -258,9 +262,11 @@ class Takeover:
         self._note_stall(now_ns)
         self._ticked_ns, self._work = now_ns, 0
         overdue = self._links.find_overdue(now_ns)
-        is_anyone_out = any(one.agreement.choice.passed_over or one.is_passed_over for one in self._scopes)
+        is_any_demoted = any(
+            scope.agreement.choice.passed_over or scope.is_passed_over for scope in self._scopes
+        )
         self._fitness.compare_speed(len(self._agreement.told))
-        has_news = (
+        may_have_changed = (
             self._is_stale
             or self._fitness.is_slow
             or self._site.lags
@@ -268,7 +274,7 @@ class Takeover:
             or self._batches.overload()
             or (self._told and self._told.is_busy) != self._load.is_busy
         )
-        if is_anyone_out or overdue or self._overdue or not self._is_settled or has_news:
+        if is_any_demoted or overdue or self._overdue or not self._is_settled or may_have_changed:
             self._overdue = overdue
             self._update()
         self._links.flush_view()
@@ -276,7 +282,7 @@ class Takeover:
             self._batches.quorums.unanswered.lose_needless(self._overdue, now_ns - self._timeout_ns // 5)
 
     def _note_stall(self, now_ns: int) -> None:
-        """Note that the next tick is late, because this process has stood still."""
+        """Detect from a late tick that this process was paused, and restart its backoff."""
         if now_ns - self._ticked_ns > TICK_NS + self._patience_ns:
             self._woke_ns = now_ns
             for scope in self._scopes:
@@ -293,11 +299,11 @@ class Takeover:
             self._overdue = overdue
             self._update()
         held, self._held = self._held, []
-        for one in held:
-            if now_ns >= one.deadline_ns or (one.node is not None and not self.is_silent(one.node)):
-                one.resume()
+        for waiter in held:
+            if now_ns >= waiter.deadline_ns or (waiter.node is not None and not self.is_silent(waiter.node)):
+                waiter.resume()
             else:
-                self._held.append(one)
+                self._held.append(waiter)
         if self._held:
             self._poll_soon()
 
@@ -310,27 +316,27 @@ class Takeover:
         """Merge the view of another node. Raises ``ProtocolError``."""
         if node not in self._members.linked():
             return
-        told, before = decoded(payload, ToldView), self._agreement.told.get(node)
-        self._backdating.merge_fence(told.fence, told.changes)
-        self._overdue = [one for one in self._overdue if one != node]
-        is_demoted = self._cluster.hear(node, told)
-        is_demoted |= self._site.hear(node, told) and self._site in self._scopes
+        view, before = decoded(payload, ToldView), self._agreement.told.get(node)
+        self._backdating.merge_fence(view.fence, view.changes)
+        self._overdue = [peer for peer in self._overdue if peer != node]
+        is_demoted = self._cluster.hear(node, view)
+        is_demoted |= self._site.hear(node, view) and self._site in self._scopes
         if is_demoted:
             self._waking.probe()
-        is_news = before is not None and not told.terms.has_facts_of(before.terms)
-        if is_news and not told.terms.has_facts_of(self._agreement.terms):
+        has_new_metadata = before is not None and not view.terms.has_facts_of(before.terms)
+        if has_new_metadata and not view.terms.has_facts_of(self._agreement.terms):
             self._members.catch_up(node)
         if is_demoted or self._work <= _WINDOW_VIEWS:
-            # The inbox may have replies that came after a deferred view.
+            # Replies in the inbox may have arrived after a deferred view, and must not be delivered first.
             self._update(is_told=not self._is_stale)
         else:
             self._is_stale = True
             self._peers.before_next_messages(self._update)
 
-    # The next view.
+    # Computing the next view.
 
     def _update(self, *, is_told: bool = False) -> None:
-        """Make the next view from all that is known. Its effects may call this again."""
+        """Recompute the view and routes. A reentrant call only makes the running loop repeat."""
         self._is_stale = True
         if self._is_updating:
             return
@@ -366,10 +372,10 @@ class Takeover:
             self._earlier.look()
         for scope in self._scopes:
             scope.confirm_if_agreed(now)
-        told = self._agreement.told
-        self._load.busy_peers = [node for node, one in told.items() if one.is_busy]
+        views = self._agreement.told
+        self._load.busy_peers = [node for node, view in views.items() if view.is_busy]
         self._batches.touched.follow(
-            [one for one in told if all(it.agrees(one) for it in self._scopes)], told
+            [node for node in views if all(scope.agrees(node) for scope in self._scopes)], views
         )
         self._tell(now)
         self._publish(now)
@@ -382,6 +388,7 @@ class Takeover:
             self._poll_soon()
 
     def _follow_marks(self, now: Situation) -> None:
+        """Apply the stale marks. A change of the bypassed nodes changes coordinators, like new terms."""
         site, before = self._site, self.stand_ins.bypassed
         site.lags = self.stand_ins.step(now, self._agreement.choice, is_starting=site.is_starting)
         if self.stand_ins.bypassed != before:
@@ -396,7 +403,7 @@ class Takeover:
         now_ns, up, slowest_ns = self._now_ns(), self._others(are_up=True), self._links.slowest_ns()
         linking_ns = self._timeout_ns + _LINK_ROUND_TRIPS * slowest_ns
         self._note_stall(now_ns)
-        is_hinted = any(self._me in one.hinted for one in self._agreement.told.values())
+        is_hinted = any(self._me in view.hinted for view in self._agreement.told.values())
         return Situation(
             view=self._view,
             now_ns=now_ns,
@@ -423,7 +430,9 @@ class Takeover:
             return True
         is_out = mask_of(view.nodes, {*demoted, self._me})
         tables = [view.targets(copies).primaries for copies in self._buckets.copies()]
-        return any(is_out[one[(one == view.me).any(axis=1)]].all(axis=1).any() for one in tables)
+        return any(
+            is_out[primaries[(primaries == view.me).any(axis=1)]].all(axis=1).any() for primaries in tables
+        )
 
     def _note_terms(self, scope: Scope, before: Terms, now: Situation) -> None:
         terms, is_site = scope.agreement.terms, scope is self._site
@@ -432,7 +441,7 @@ class Takeover:
             self._backdating.raise_fence(self._members.health.clocks_ms())
         if terms.epochs == before.epochs:
             return
-        # A node whose disk takes no writes confirms no update.
+        # The failure is safe to ignore, because a node whose disk accepts no writes acknowledges no update.
         with suppress(InvalidRequest, StorageError):
             self._store(SITE_EPOCHS if is_site else EPOCHS, encode(Terms(terms.epochs, 0, 0)))
         where = " in its site" * is_site
@@ -445,7 +454,10 @@ class Takeover:
             scope.absence.begin(now.own_reason or SUSPECTED, now.now_ns)
 
     def _doubt(self, scope: Scope, is_told: bool) -> None:
-        """Apply the third rule. Replies that have come before the news still count."""
+        """Hold back and validate the updates that another coordinator may have missed (rule 3).
+
+        If a peer's view caused this step, the replies that arrived before that view still count.
+        """
         if is_told:
             self._peers.deliver()
             self._earlier.look()
@@ -455,10 +467,12 @@ class Takeover:
             if (routes := flight.routes) is None or routes is present:
                 return False
             used = [routes.of(span.bucket) for span in flight.batch.spans] if routes.site else [routes]
-            owns = [
-                one.epochs.get(self._me, 0) for one in used if (one is routes) == (scope is self._cluster)
+            own_epochs = [
+                scope_routes.epochs.get(self._me, 0)
+                for scope_routes in used
+                if (scope_routes is routes) == (scope is self._cluster)
             ]
-            return any(own % 2 == 1 or own != epoch for own in owns)
+            return any(own_epoch % 2 == 1 or own_epoch != epoch for own_epoch in own_epochs)
 
         self._earlier.doubt(is_doubted)
 
@@ -467,31 +481,31 @@ class Takeover:
         return [node for node, is_up in pairs if is_up == are_up and node != self._me]
 
     def _degraded(self) -> frozenset[NodeId]:
-        """The linked nodes that take no writes or stop."""
-        others = [node for node, one in self._agreement.told.items() if one.is_degraded]
+        """Return the linked nodes, and this one, that accept no writes or are stopping."""
+        others = [node for node, view in self._agreement.told.items() if view.is_degraded]
         return frozenset(others + [self._me] * self._is_degraded)
 
     @property
     def _is_degraded(self) -> bool:
-        """A stopping node counts as degraded once it has ended its updates and stepped aside."""
+        """Whether this node accepts no writes, or is stopping and has drained and demoted itself."""
         return self._health.trouble is not None or (self._health.is_stopping and self.is_passed_over)
 
-    # The effects.
+    # Reporting the view and publishing the routes.
 
     def _tell(self, now: Situation) -> None:
         cluster, site, views = self._cluster, self._site, self._agreement.told
         reason = (now.own_reason or cluster.absence.reason) if cluster.is_passed_over else ""
         if self._told is not None and self._told.reason and now.own_reason and self._told.is_degraded:
-            # The text of a trouble may have a figure that changes at each look.
+            # Keep the text, because a number in it may change at each check and cause needless views.
             reason = self._told.reason
         terms = [scope.agreement.terms for scope in self._scopes]
         marked = self.stand_ins.all_marked() if site in self._scopes else set()
         hinted = [
             node
             for node in self._hints.waiting
-            if node in marked or any(it.is_passed_over(node) for it in terms)
+            if node in marked or any(scope_terms.is_passed_over(node) for scope_terms in terms)
         ]
-        told = ToldView(
+        view = ToldView(
             terms[0],
             self._earlier.is_empty,
             tuple(now.reached),
@@ -512,9 +526,9 @@ class Takeover:
             yielded=tuple(name for name, nodes in self.stand_ins.bypassed.items() if self._me in nodes),
             refills_caches=self._fitness.refill is Refill.CACHES,
         )
-        if told != self._told:
-            self._told = told
-            self._links.tell_view(encode(told), is_lazy=self._work > _WINDOW_VIEWS)
+        if view != self._told:
+            self._told = view
+            self._links.tell_view(encode(view), is_lazy=self._work > _WINDOW_VIEWS)
 
     def _publish(self, now: Situation) -> None:
         """Give the data path new routes if they differ, and let the held commands try them."""
@@ -534,8 +548,8 @@ class Takeover:
     def _routes_of(
         self, scope: Scope, now: Situation, degraded: frozenset[NodeId], site: Routes | None
     ) -> Routes:
-        agreement, told = scope.agreement, self._agreement.told
-        refilling = [node for node in now.reached if node in told and told[node].lacks_data]
+        agreement, views = scope.agreement, self._agreement.told
+        refilling = [node for node in now.reached if node in views and views[node].lacks_data]
         refilling += [self._me] * (self._fitness.refill is not Refill.NONE)
         unreached = {*now.view.nodes} - {*now.reached, self._me} if refilling else ()
         # The shift keeps equal tags of the two scopes from cancelling out.
@@ -560,17 +574,17 @@ class Takeover:
     def retry_held(self) -> None:
         """Resume all held commands, because their routes may have changed."""
         held, self._held = self._held, []
-        for one in held:
-            self._loop.call_soon(one.resume)
+        for waiter in held:
+            self._loop.call_soon(waiter.resume)
         if self._batches.quorums.misrouted:
             self._loop.call_soon(self._batches.on_tick, self._now_ns())
 
     def _report_health(self) -> None:
         agreement = self._agreement
         demoted = trusted = agreement.choice.passed_over
-        for node, told in agreement.told.items():
+        for node, view in agreement.told.items():
             if trusted and node not in self._overdue:
-                trusted = trusted.intersection((node, *told.reached))
+                trusted = trusted.intersection((node, *view.reached))
         suspected = demoted - trusted.difference(self._overdue)
         newly, self._suspected = suspected - self._suspected, suspected
         self.on_health(self._health.degraded | self._health.troubled, newly)

@@ -1,12 +1,18 @@
-"""Keeps the keys of a ``w=local`` bucket at the site that has stood in, until their usual site has caught up.
+"""Failover between sites: keeps a ``w=local`` bucket at a fallback site until its usual site catches up.
 
-Quorums of different sites do not intersect. So a node that writes while its routes skip a site *marks* the
-skipped primaries as stale, stores its marks, and reports them in its view. Only a hand-over in which this
-node takes part removes them (``node/keyspace/failback.py``); no timer or link does.
+A *fallback site* (``stand_in`` in the code) serves keys while their usual site, such as the bucket's *home*,
+is unavailable. Local quorums of different sites do not intersect, so the usual site must not simply resume.
+``service.py`` applies these rules:
 
-The stand-in may itself lack writes that another site has. So its reads include the primaries of all sites
-until it has run anti-entropy with them (``node/keyspace/stand_in_repair.py``). Any change of the available
-nodes voids that comparison.
+* A node that writes while its routes skip a site *marks* the skipped primaries as stale. It stores its marks,
+  and reports them in its view.
+* Routes *bypass* marked nodes. A marked node *yields* by leaving its keys to the fallback site.
+* Only a failback in which this node takes part removes its marks (``node/keyspace/failback.py``). No timer or
+  restored link does.
+
+The fallback site may itself lack writes that a third site has. So its reads include the primaries of all
+sites until it has run anti-entropy with them (``node/keyspace/stand_in_repair.py``). Any change of the
+available nodes voids that anti-entropy round.
 """
 
 from __future__ import annotations
@@ -30,14 +36,14 @@ class _StoredMarks(Packed, frozen=True):
 
 
 class StandIns:
-    """This node's marks, and the routes that follow from them and from those of its peers.
+    """Holds this node's stale marks, and derives from them and the peers' marks which nodes to bypass.
 
     Args:
-        told: The latest view of each linked node.
+        peer_views: The latest view of each linked node.
         stored: The last value given to ``store``.
 
     Attributes:
-        is_enabled: This node can take part in a hand-over. Marks are used only if all linked nodes can.
+        is_enabled: This node can take part in a failback. Marks are used only if all linked nodes can.
         marks: This node's own marks.
         unmarked: By bucket, the primaries that the next write will mark.
         bypassed: By bucket, the stale nodes that this node's routes avoid.
@@ -49,7 +55,7 @@ class StandIns:
         self,
         me: NodeId,
         buckets: BucketRegistry,
-        told: Mapping[NodeId, ToldView],
+        peer_views: Mapping[NodeId, ToldView],
         stored: bytes | None,
         store: Callable[[bytes], None],
     ) -> None:
@@ -58,7 +64,7 @@ class StandIns:
         self.is_enabled = False
         self.unmarked: dict[bytes, frozenset[NodeId]] = {}
         self.bypassed: dict[bytes, frozenset[NodeId]] = {}
-        self._me, self._buckets, self._told, self._store = me, buckets, told, store
+        self._me, self._buckets, self._told, self._store = me, buckets, peer_views, store
         self._routed_by: tuple[Choice, Marks, bool] | None = None
         self._availability: object = None
         self.has_run_anti_entropy = False
@@ -66,16 +72,16 @@ class StandIns:
 
     @property
     def _has_old_peer(self) -> bool:
-        """Nodes before 0.6.0 ignore marks, so commands would circle between them and the others."""
+        """Whether a peer ignores marks (before 0.6.0). Commands would be forwarded in circles then."""
         return any(view.marks is None for view in self._told.values())
 
     def by_bucket(self) -> dict[bytes, dict[NodeId, tuple[NodeId, ...]]]:
         """Return the marks of this node and its peers, by bucket and by the node that holds them."""
-        found: dict[bytes, dict[NodeId, tuple[NodeId, ...]]] = {}
+        by_bucket: dict[bytes, dict[NodeId, tuple[NodeId, ...]]] = {}
         for node, marks in (self._me, self.marks), *((node, view.marks) for node, view in self._told.items()):
             for name, stale in (marks or {}).items():
-                found.setdefault(name, {})[node] = stale
-        return found
+                by_bucket.setdefault(name, {})[node] = stale
+        return by_bucket
 
     def all_marked(self) -> set[NodeId]:
         return {node for holders in self.by_bucket().values() for nodes in holders.values() for node in nodes}
@@ -90,22 +96,22 @@ class StandIns:
         marks = {name: nodes for name, nodes in marks.items() if nodes}
         if marks != self.marks:
             self.marks = marks
-            # The other nodes on this side hold the same marks.
+            # A failure is tolerable, because the other nodes on this side hold the same marks.
             with suppress(InvalidRequest, StorageError):
                 self._store(encode(_StoredMarks(marks)))
 
     def note_routes(self, choice: Choice) -> None:
-        """Find the primaries that the site's current choice of coordinators skips."""
+        """Compute ``unmarked``: the primaries that the site's current routes skip, and that have no mark."""
         view, unlinked = choice.view, choice.missing | choice.topology.indirect
         availability = view.layout.mark, view.up, unlinked, choice.unfit, choice.modes
         if availability != self._availability:
             self._availability, self.has_run_anti_entropy = availability, False
             self.on_change()
-        is_on = self.is_enabled and not self._has_old_peer
-        if (choice, self.marks, is_on) == self._routed_by:
+        uses_marks = self.is_enabled and not self._has_old_peer
+        if (choice, self.marks, uses_marks) == self._routed_by:
             return
-        self._routed_by, self.unmarked = (choice, self.marks, is_on), {}
-        if not is_on or (all(view.up) and not choice.unfit):
+        self._routed_by, self.unmarked = (choice, self.marks, uses_marks), {}
+        if not uses_marks or (all(view.up) and not choice.unfit):
             return
         rules = {name: choice.rule(self._buckets.get(name)) for name in choice.modes}
         skipped = {rule: choice.skipped(rule) for rule in set(rules.values())}
@@ -114,7 +120,11 @@ class StandIns:
                 self.unmarked[name] = nodes
 
     def step(self, now: Situation, cluster: Choice, *, is_starting: bool) -> dict[bytes, Lag]:
-        """Return the buckets with stale replicas that may be running, given the cluster scope's choice."""
+        """Update ``bypassed``, and return a ``Lag`` for each bucket whose stale replicas may be running.
+
+        Args:
+            cluster: The routing inputs of the cluster's scope.
+        """
         before, self.bypassed, lags = self.bypassed, {}, {}
         # A peer's view may arrive before the peer counts as up, and the topology then omits its side.
         is_meshed = not cluster.topology.broken and self._told.keys().isdisjoint(now.down)
@@ -126,9 +136,10 @@ class StandIns:
                 continue
             self.unmark(name, {*holders.get(self._me, ())}.difference(now.view.nodes))
             stale = self._stale(now, holders, has_home=bool(mode.home))
-            # The marks must outlive the node that has written.
+            # Copy the peers' marks, so that they survive the failure of the node that has written.
             self.mark(name, stale.intersection(self.unmarked.get(name, ())))
-            # This side may have served clients too. It yields once the stand-in can read their writes.
+            # The stale side may have served clients too. It yields once the fallback site can read those
+            # writes, that is, once all running nodes are linked.
             if is_starting or not now.is_sure or (mode.home and is_meshed):
                 bypassed = stale
             else:
@@ -145,7 +156,10 @@ class StandIns:
     def _stale(
         self, now: Situation, holders: Mapping[NodeId, Collection[NodeId]], *, has_home: bool
     ) -> frozenset[NodeId]:
-        """Without a home, a mark on a node of another site concerns only the clients of the marking site."""
+        """Return the marked nodes of a bucket that affect this node's routes.
+
+        If the bucket has no home, a mark on a node of another site concerns only the marking site's clients.
+        """
         site_of = now.view.layout.zones.get
         return frozenset(
             node
