@@ -1,18 +1,28 @@
-"""Exact buckets: each partition has one owner, and a majority of its replicas confirms every answer.
+"""Strongly consistent (linearizable) buckets, with one leader per partition.
+
+A majority of the partition's replicas confirms every reply. Start with ``voting.py``, which defines the terms
+and states the invariants.
 
 voting.py             the rules of ballots, positions and majorities, as pure functions
+messages.py           the messages between replicas
+sessions.py           how each message finds its handler
 hard_state.py         the state that a replica keeps on disk
+owners.py             the preferred leader of each partition
 election_schedule.py  when a replica holds an election
-election.py           how a replica becomes the owner
-term.py               the owner's side: it sends its writes, and counts the confirmations
-following.py          a follower's side
-copying.py            how a replica gets the same records as another one
+election.py           how a replica becomes the leader
+term.py               the leader's side: it replicates its writes, and counts the acknowledgements
+following.py          the follower's side
+copying.py            state transfer: how a replica gets the same records as another one
 cleanup.py            how a former replica removes its copy
 openings.py           how all members learn that a partition is not new
-restoring.py          how the owner writes the keys of a backup
+expiry.py             expiry and garbage collection, as writes of the leader
+restoring.py          how the leader writes the keys of a backup
+places.py             where the requests of each partition are routed
 bucket.py             this node's roles in one bucket
-service.py            all exact buckets of this node, and their messages
-batches.py            the operations of batches, at their owner
-records.py            records and collections for the handlers of commands
-conditions.py         the conditions of writes
+service.py            all strongly consistent buckets of this node, and their messages
+protocol.py           the hooks through which the core calls this package
+batches.py            fast-path operations at their leader
+replication.py        transactions of command handlers at their leader
+records.py            requests that fetch records and collections from a leader
+report.py             the state that operators and metrics see
 """

@@ -1,8 +1,9 @@
-"""Fast-path operations in exact buckets.
+"""Fast-path operations in strongly consistent buckets. ``protocol.py`` calls this module.
 
-The routing kernel sends each operation to the owner of its partition, like any forwarded operation. The
-operations that no other node gets come here as one share. Those of an open term run as a batch of their own,
-and their answers wait for the term's majority. All others are repeated, or refused.
+The routing kernel forwards each operation to the leader of its partition, like any forwarded operation. The
+operations that it forwards to no other node arrive at ``ExactBatches.run``. There, the operations of each
+open term (``term.py``) run as a sub-batch, and their results are held until a majority of the term has
+confirmed them. All other operations are retried or rejected.
 """
 
 from __future__ import annotations
@@ -36,24 +37,26 @@ from sadik.node.quorums.options import ANY_ORDER
 from sadik.storage.engine import ReadBatch
 
 Answer = Callable[[Flight, bytes, bytes], None]
-"""Gets a batch, some of its operations, and their encoded answers."""
+"""A callback that takes a pending batch, the indexes of some operations, and their encoded results."""
 
 _READS: Final = bytes(kind for kind in range(256) if not kind & columns.WRITES)
 _TIMES_LEFT: Final = frozenset(1 << 8 | resp.FAST_PATH.index(name) for name in ("ttl", "pttl"))
-"""TTL and PTTL in the column ``commands``."""
+"""The values that stand for TTL and PTTL in a batch's ``commands`` column."""
 
 
 def _shortage(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
-    """The refusal of a request if this node reaches too few replicas to expect an owner."""
+    """Return a quorum error if too few replicas are reachable to elect a leader, or else None."""
     cursor = bucket.hard_state.cursors[partition]
     is_voter = (
         bucket.me in voting.nodes_of(cursor.voters) and bucket.hard_state.conditions[partition] > INCOMPLETE
     )
     sets = (
-        [[voter.node for voter in one] for one in cursor.voters] if is_voter else [bucket.wanted[partition]]
+        [[voter.node for voter in voter_set] for voter_set in cursor.voters]
+        if is_voter
+        else [bucket.wanted[partition]]
     )
     for nodes in sets:
-        # An only replica that stops has no successor, so its requests must not wait for one.
+        # A sole replica that is shutting down has no successor, so requests must not wait for one.
         is_last = bucket.has_resigned and len(sets) == 1 and list(nodes) == [bucket.me]
         down = [node for node in nodes if is_last or not bucket.is_up(node)]
         needed = len(nodes) // 2 + 1
@@ -68,11 +71,11 @@ def _shortage(bucket: ExactBucket, partition: int) -> QuorumMissed | None:
 
 
 def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
-    """The refusal of a request that no owner can take now."""
+    """Return the error for a request on a partition that currently has no reachable leader."""
     if (shortage := _shortage(bucket, partition)) is not None:
         return shortage
     text = f"partition {partition} of the exact bucket has no owner now"
-    # A partition without a sound copy waits for all members, also for those without data.
+    # Without an intact copy, the election waits for all members, even those that hold no data.
     if bucket.hard_state.conditions[partition] != SOUND and (
         down := [node for node in sorted(bucket.members()) if not bucket.is_up(node)]
     ):
@@ -81,13 +84,14 @@ def no_owner(bucket: ExactBucket, partition: int) -> Unavailable:
 
 
 def leave_to_handlers(flight: Flight, span: BatchSpan) -> None:
-    """Take those commands of clients out of a batch that only a handler gets right in an exact bucket.
+    """Remove client commands from the fast path if only their handlers run them correctly.
 
-    A batch keeps no order between keys, so it takes no pipeline with a write (``commands/ordering.py``). And
-    it would count a time to live by the clock of the client's node. A put needs the leader's timestamps.
+    A batch does not preserve the order between keys, so it must not run a pipeline that contains a write
+    (``commands/ordering.py``). It would compute TTL and PTTL from the clock of the client's node instead of
+    the leader's. A put with a context needs the leader's timestamps.
     """
     batch = flight.batch
-    # The first operation of a command has the number of its operations, and its row in the lowest byte.
+    # A command's first operation holds the command's operation count, and its row in the lowest byte.
     commands = memoryview(batch.commands).cast("i")
     if batch.writes and flight.options is not ANY_ORDER:
         for first, stop in pairwise([0, *flight.stops]):
@@ -103,7 +107,7 @@ def leave_to_handlers(flight: Flight, span: BatchSpan) -> None:
 
 
 class ExactBatches:
-    """Routes and runs the operations of exact buckets."""
+    """Routes and runs the fast-path operations of strongly consistent buckets."""
 
     def __init__(
         self,
@@ -121,31 +125,35 @@ class ExactBatches:
         self._tables: dict[tuple[bytes, bool], tuple[list[PartitionRoute], View, quorum.Table]] = {}
 
     def table(self, name: bytes, view: View, *, is_passed: bool) -> quorum.Table:
-        """The owner of each partition. The number after the view's last node stands for ``run``."""
-        places = self._exact.buckets[name].places(is_passed=is_passed)
-        known = self._tables.get((name, is_passed))
-        if known is None or known[0] is not places or known[1] is not view:
+        """Return the routing table that maps each partition to the node number of its leader.
+
+        The number after the view's last node means that ``run`` handles the operation on this node.
+        ``is_passed`` is true if another node forwarded the operations.
+        """
+        routes = self._exact.buckets[name].places(is_passed=is_passed)
+        cached = self._tables.get((name, is_passed))
+        if cached is None or cached[0] is not routes or cached[1] is not view:
             here = len(view.nodes)
             numbers: dict[PartitionRoute, int] = {node: number for number, node in enumerate(view.nodes)}
-            owners = array("H", map(numbers.get, places, repeat(here)))
-            table = quorum.Table(1, -1, here + 1, view.partition_bits, owners, owners, owners)
-            known = self._tables[name, is_passed] = places, view, table
-        return known[2]
+            leaders = array("H", map(numbers.get, routes, repeat(here)))
+            table = quorum.Table(1, -1, here + 1, view.partition_bits, leaders, leaders, leaders)
+            cached = self._tables[name, is_passed] = routes, view, table
+        return cached[2]
 
     def run(self, flight: Flight, index: bytes, view: View) -> None:
-        """Answer some operations of a batch, now or later."""
+        """Run or reject the batch's operations listed in ``index``. Their results may come later."""
         batch, chosen = flight.batch, memoryview(index).cast("i").tolist()
         partitions = view.partitions_of(batch.count, batch.digests).tolist()
         shares: dict[Term, array[int]] = {}
         for span in batch.spans:
             if (bucket := self._exact.buckets.get(span.bucket.name)) is None:
                 continue
-            places = bucket.places()
+            routes = bucket.places()
             own = chosen if len(batch.spans) == 1 else [i for i in chosen if span.first <= i < span.stop]
-            terms = [places[partitions[i]] for i in own]
+            terms = [routes[partitions[i]] for i in own]
             refused = array("i")
             for term in dict.fromkeys(terms):
-                share = [i for i, one in zip(own, terms, strict=True) if one == term]
+                share = [i for i, route in zip(own, terms, strict=True) if route == term]
                 if isinstance(term, Term):
                     shares.setdefault(term, array("i")).extend(share)
                 else:
@@ -156,39 +164,39 @@ class ExactBatches:
             self._run_here(term, flight, numbers.tobytes())
 
     def _refuse(self, flight: Flight, index: bytes, errors: list[Unavailable]) -> None:
-        part = flight.batch.pick(index)
-        part.link()
+        sub_batch = flight.batch.pick(index)
+        sub_batch.link()
         for i, error in enumerate(errors):
-            refusals.end(part, i, error)
+            refusals.end(sub_batch, i, error)
             self._instruments.refused.value += not isinstance(error, Misrouted)
-        # Other clients must not wait for an election.
+        # Mark the batch as slow, so that other clients do not wait for an election.
         flight.is_far = True
         flight.open += 1
-        self._end(flight, index, part)
+        self._end(flight, index, sub_batch)
 
     def _run_here(self, term: Term, flight: Flight, index: bytes) -> None:
-        part = flight.batch.pick(index)
-        part.link()
+        sub_batch = flight.batch.pick(index)
+        sub_batch.link()
         flight.open += 1
         try:
-            self._apply(term, part)
+            self._apply(term, sub_batch)
         except SadikError as error:
-            refusals.refuse(part, error)
-            self._end(flight, index, part)
+            refusals.refuse(sub_batch, error)
+            self._end(flight, index, sub_batch)
             return
-        if min(part.status[: part.count]) <= columns.NOTHING:
+        if min(sub_batch.status[: sub_batch.count]) <= columns.NOTHING:
             term.confirm(
-                partial(self._on_confirmed, flight, index, part),
+                partial(self._on_confirmed, flight, index, sub_batch),
                 flight.deadline_ns,
-                lambda: [term.hard_state.partition_of(part.digest(i)) for i in range(part.count)],
+                lambda: [term.hard_state.partition_of(sub_batch.digest(i)) for i in range(sub_batch.count)],
             )
         else:
-            # All operations are left to handlers, or have failed. So there is no answer to confirm.
-            self._end(flight, index, part)
+            # Every operation has failed or was left to its handler, so there is no result to confirm.
+            self._end(flight, index, sub_batch)
         term.flush()
 
     def _apply(self, term: Term, part: columns.Batch) -> None:
-        """Run operations on this node's records. Raises a ``SadikError`` if nothing is done."""
+        """Run operations on the leader's records. A ``SadikError`` means that none was applied."""
         store = self._store
         if not term.is_open:
             raise Misrouted(OWNER_CHANGED)
@@ -219,10 +227,10 @@ class ExactBatches:
         took_ns = self._store.clock.monotonic_ns() - flight.started_ns
         self._instruments.count_confirmed(error is None, took_ns, part.count - part.writes, part.writes)
         if error is not None:
-            unknown, unread = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
+            write_error, read_error = outcome_of(error, wrote=True), outcome_of(error, wrote=False)
             for i in range(part.count):
                 if part.status[i] <= columns.NOTHING:
-                    refusals.end(part, i, unknown if part.set(i) else unread)
+                    refusals.end(part, i, write_error if part.set(i) else read_error)
         self._end(flight, index, part)
 
     def _end(self, flight: Flight, index: bytes, part: columns.Batch) -> None:
@@ -231,14 +239,14 @@ class ExactBatches:
 
 
 def _expired(term: Term, part: columns.Batch, stored: ReadBatch, now_ms: int) -> list[Item]:
-    """The keys and fields of a batch that have expired, and have no delete yet."""
-    found: dict[bytes, Item] = {}
+    """Return the keys and hash fields of a batch that have expired but are not deleted yet."""
+    expired: dict[bytes, Item] = {}
     data, offsets = bytes(stored.data), memoryview(stored.offsets).cast("q").tolist()
     next_expiry = versions.next_expiry
     for i, (start, stop) in enumerate(pairwise(offsets[: stored.taken + 1])):
-        one = data[start:stop]
-        if 0 <= next_expiry(one, -1) <= now_ms:
+        version_set = data[start:stop]
+        if 0 <= next_expiry(version_set, -1) <= now_ms:
             name = part.name(i)
-            if expiry.has_expired(term, name, one, now_ms):
-                found[name] = part.digest(i), name, one
-    return list(found.values())
+            if expiry.has_expired(term, name, version_set, now_ms):
+                expired[name] = part.digest(i), name, version_set
+    return list(expired.values())

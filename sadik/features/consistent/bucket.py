@@ -1,10 +1,14 @@
-"""This node's roles in one exact bucket. In each partition it owns, follows, stands for election, or waits.
+"""This node's role in each partition of one strongly consistent bucket, driven by ``service.py``.
 
-The choice of the owner only balances the load, and no answer depends on it. A replica that has lost its owner
-waits for its turn (``election_schedule.py``), and then holds an election. An owner hands a partition over to
-the first replica once that one has all records.
+A role is a ``Term`` (leader), a ``Following`` (follower), an ``Election`` (candidate) or None (vacant). A
+vacant replica waits for its turn (``election_schedule.py``) and becomes a candidate. A candidate that wins
+becomes the leader. A ``Join`` makes a replica a follower, and a promise to a higher ballot ends any role.
+``voting.py`` defines ballots, positions and voters.
 
-A bucket at rest gets no ticks, and sends no messages. A request, a message, a link or a view wakes it.
+The choice of leader only balances the load, and correctness does not depend on it. A leader hands a partition
+over to the preferred replica once that replica has all records.
+
+An idle bucket gets no ticks and sends no messages, until a request, message, link event or view wakes it.
 """
 
 from __future__ import annotations
@@ -42,17 +46,17 @@ from sadik.members.view import View
 log = logging.getLogger("sadik.exact")
 
 _CHORES_NS: Final = 2_000_000_000
-"""The time between two rounds of the work that no request waits for, while there is any."""
+"""The interval of background maintenance, for as long as any is left to do."""
 _NEWS_NS: Final = 50_000_000
-"""An election that begins this soon after the owner has left may repeat without a back-off.
+"""An election that starts this soon after the leader has left may be retried without a back-off.
 
-Another replica may still name that owner. Only the start counts, so the answers may take any time.
+Another replica may still report that leader. Only the start time counts, so the replies may take any time.
 """
 
 
 @dataclass(slots=True)
 class ElectionCounts:
-    """The counts of elections in all exact buckets since the node has started."""
+    """Election counters for all strongly consistent buckets since the node started."""
 
     takeovers: int = 0
     salvaged: int = 0
@@ -60,23 +64,24 @@ class ElectionCounts:
 
 
 class ExactBucket:
-    """This node's roles in the partitions of one exact bucket, and the changes between them.
+    """This node's roles in the partitions of one bucket, and the transitions between them.
 
     Args:
-        members: Gives all nodes of the cluster that have not left for good.
-        may_elect: Says whether the node has time for a further election.
-        on_places: Called when the requests of some partition may have another place.
-        on_vacancy: Called when this replica has lost an owner, so that the election waits for no tick.
+        members: Returns all nodes of the cluster that have not left permanently.
+        may_elect: Returns whether the node is below its limit of concurrent elections.
+        on_places: Called when the route of some partition may have changed.
+        on_vacancy: Called when this replica loses a leader, so that the election need not wait for a tick.
 
     Attributes:
-        run: A random number of this run, which makes its ballots new.
-        wanted: By partition, the replicas by the newest layout. The first one should be the owner.
-        owner_order: The same, by the view's numbers of the nodes. order_id: Its bytes, as a key of tables.
+        run: A random id, new with each start of the node, which makes its ballots unique.
+        wanted: By partition, the replicas in the newest layout, with the preferred leader first.
+        owner_order: ``wanted`` as the view's node numbers.
+        order_id: The bytes of ``owner_order``, as a cache key for tables.
         roles: By partition, this node's role.
         terms: The terms that are not closed.
-        elections: The elections under way.
-        degraded: The nodes that should own no partition.
-        has_resigned: This node owns no partition any more, because it stops.
+        elections: The elections in progress.
+        degraded: The nodes that should not lead any partition.
+        has_resigned: This node is shutting down, and no longer leads partitions.
         due_ns: The bucket needs no tick before this time.
     """
 
@@ -135,22 +140,28 @@ class ExactBucket:
         return list(self._tasks)
 
     def resign(self) -> None:
-        """Own no partition from now on. The terms end once their requests are confirmed."""
+        """Stop leading partitions. Each term ends once its requests are confirmed."""
         self.has_resigned = True
-        self._set_role([one for one, role in enumerate(self.roles) if isinstance(role, Election)], None)
+        self._set_role(
+            [partition for partition, role in enumerate(self.roles) if isinstance(role, Election)], None
+        )
         for term in list(self.terms):
             term.retire()
 
     def give_up_on(self, suspected: Collection[NodeId]) -> None:
-        """Leave the owners that are suspected. If this node is one, it takes no further requests."""
-        for following in [one for one in self._followings if one.owner in suspected]:
+        """Stop following suspected leaders. If this node is suspected, it retires its own terms."""
+        for following in [candidate for candidate in self._followings if candidate.owner in suspected]:
             following.leave("the owner is passed over")
         for term in list(self.terms) if self.me in suspected else ():
             term.retire()
 
     def has_owners(self) -> bool:
-        """Whether other nodes own this replica's partitions. Those without a live majority do not count."""
-        vacant = {self.wanted[one] for one, role in enumerate(self.roles) if not isinstance(role, Following)}
+        """Whether this node follows a leader in each of its partitions that can elect one without it."""
+        vacant = {
+            self.wanted[partition]
+            for partition, role in enumerate(self.roles)
+            if not isinstance(role, Following)
+        }
         return not any(
             self.me in wanted and 2 * (sum(map(self.is_up, wanted)) - 1) > len(wanted) for wanted in vacant
         )
@@ -158,14 +169,14 @@ class ExactBucket:
     def is_up(self, node: NodeId) -> bool:
         return node == self.me or self.sessions.peers.is_up(node)
 
-    # Where requests go.
+    # Request routing.
 
     def places(self, *, is_passed: bool = False) -> list[PartitionRoute]:
-        """Return where each partition's requests run. The list is the same object until a place changes.
+        """Return the route of each partition. The list stays the same object until a route changes.
 
         Args:
-            is_passed: The request comes from another node. It goes on only to an owner that this node
-                follows, so no request runs in a circle.
+            is_passed: Another node forwarded the request. It is forwarded again only to a leader that this
+                node follows, which prevents forwarding loops.
         """
         self._is_asked = True
         return self._places.current(is_passed)
@@ -176,14 +187,14 @@ class ExactBucket:
         return self._places.is_single
 
     def pass_by(self, partition: int, node: NodeId | None) -> None:
-        """Send the requests of a partition to a replica that knows the owner, or to none."""
+        """Route a partition's requests via a replica that knows the leader. None clears that route."""
         if self._places.pass_by([partition], node):
             self.on_change()
 
-    # Changes of roles.
+    # Role transitions.
 
     def on_change(self, partitions: Iterable[int] = (), *, may_help: bool = True) -> None:
-        """A link or the role in some partitions has changed. If that ``may_help``, waiting requests retry."""
+        """Handle a changed link, or changed roles. If ``may_help``, waiting requests are retried."""
         self._places.on_change(partitions)
         if may_help and self._is_asked:
             self._is_asked = False
@@ -193,7 +204,7 @@ class ExactBucket:
             self._chores_ns = self.clock.monotonic_ns() + _CHORES_NS
 
     def on_news(self) -> None:
-        """A link, the layout or the health of a node has changed."""
+        """Handle a change of a link, the layout or a node's health."""
         for term in self.terms:
             term.on_news()
         self._schedule.on_news()
@@ -201,42 +212,46 @@ class ExactBucket:
         self.on_change()
 
     def on_link(self, node: NodeId) -> None:
-        """The link to a node has come up, or gone down."""
+        """Handle a link that has come up or gone down."""
         self._openings.forget(node)
         self.on_news()
 
     def on_view(self, view: View) -> None:
+        """Compute each partition's replicas and preferred leader from a new view."""
         targets = view.targets(self.hard_state.bucket.properties.n, self.name)
         if view.layout.step == COPYING:
             targets = targets.also or targets
         properties = self.hard_state.bucket.properties
         is_away = [view.site_names[site] != properties.home for site in view.sites]
-        # Several sites without a home keep the layout's order, so that each owns a part of the bucket.
-        unites_owners = (len(view.site_names) == 1 or not all(is_away)) and not properties.together
-        replicas = view.nodes, targets.primaries.tobytes(), unites_owners, is_away
+        # With several sites and no home site, keep the layout's order, so that each site leads a share.
+        shares_leaders = (len(view.site_names) == 1 or not all(is_away)) and not properties.together
+        replicas = view.nodes, targets.primaries.tobytes(), shares_leaders, is_away
         if replicas != self._replicas:
             self._replicas = replicas
             rows = list(map(tuple, targets.primaries.tolist()))
-            rows = with_common_owners(rows, view.nodes, self.name) if unites_owners else rows
+            rows = with_common_owners(rows, view.nodes, self.name) if shares_leaders else rows
             rows = rows if all(is_away) else [tuple(sorted(row, key=is_away.__getitem__)) for row in rows]
             self.owner_order = np.array(rows, np.uint16).reshape(targets.primaries.shape)
             self.order_id = self.owner_order.tobytes()
             self._on_replicas(view.nodes, rows)
         self._is_settled = view.layout.is_settled
         self._places.down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
-        # The links of the replicas that come first may have come just now.
+        # The links to better-ranked replicas may only just have come up, so let those replicas go first.
         self._schedule.restart(self.clock.monotonic_ns())
         self.on_news()
 
     def _on_replicas(self, nodes: Sequence[NodeId], rows: list[tuple[int, ...]]) -> None:
-        """Take the replicas of a new layout, by their numbers in ``nodes``."""
+        """Adopt the replicas of a new layout. ``rows`` holds indexes into ``nodes``."""
         names = {row: tuple([nodes[number] for number in row]) for row in dict.fromkeys(rows)}
         self.wanted = list(map(names.__getitem__, rows))
         self._places.on_layout()
-        self._schedule.vacant = {one for one, role in enumerate(self.roles) if role is None}
+        self._schedule.vacant = {partition for partition, role in enumerate(self.roles) if role is None}
         for term in list(self.terms):
-            now = {(one[:1], frozenset(one)) for one in set(map(self.wanted.__getitem__, term.partitions))}
-            if now != {(term.wanted[:1], frozenset(term.wanted))}:
+            current = {
+                (replicas[:1], frozenset(replicas))
+                for replicas in set(map(self.wanted.__getitem__, term.partitions))
+            }
+            if current != {(term.wanted[:1], frozenset(term.wanted))}:
                 term.retire()
 
     def _set_role(self, partitions: Sequence[int], role: Term | Following | Election | None) -> None:
@@ -281,7 +296,7 @@ class ExactBucket:
             raise
 
     def on_confirmed(self, term: Term) -> None:
-        """A majority has stored the first position of a term."""
+        """Record that a term's partitions have opened: a majority has stored its first position."""
         if self.hard_state.note_opened(self.hard_state.bits_of(term.partitions)):
             self.save()
             self._openings.tell()
@@ -296,14 +311,14 @@ class ExactBucket:
             self._followings.remove(following)
             self._set_role(following.partitions, None)
             if self.hard_state.store.refusal is not None or self.hard_state.store.memory.is_overfull:
-                # The local disk or memory is the cause, so the owner is still there.
+                # The local disk or memory is the cause, so the leader is still available.
                 self._places.pass_by(following.partitions, following.owner)
             else:
                 self._news_ns = self.clock.monotonic_ns() + _NEWS_NS
                 self._on_vacancy()
 
     def tell_memory(self) -> None:
-        """Tell the owners that this node's memory has become full, or has room again."""
+        """Notify the leaders that this node has reached its memory limit, or is below it again."""
         for following in list(self._followings):
             try:
                 following.confirm()
@@ -311,7 +326,7 @@ class ExactBucket:
                 following.leave(str(error))
 
     def doubt(self, partition: int) -> None:
-        """Mark a partition with an unreadable record as doubted, so that another copy replaces it."""
+        """Mark a partition with an unreadable record as ``DOUBTED``, so that another copy replaces it."""
         role = self.roles[partition]
         if self.hard_state.conditions[partition] > DOUBTED and not (
             isinstance(role, Term) and role.is_salvaged
@@ -330,40 +345,40 @@ class ExactBucket:
         self.save()
 
     def save(self) -> None:
-        """Store the hard state if the disk takes it."""
+        """Persist the hard state, and only log a failure."""
         try:
             self.hard_state.save()
         except StorageError as error:
-            # No other node hears of the state before a later step has stored it.
+            # This is safe: no other node learns of the state before a later write has persisted it.
             log.warning("the state of an exact bucket is not stored: %s", error)
 
-    # Questions of other nodes.
+    # Requests from other nodes.
 
     def copies_of(self, partitions: Sequence[int]) -> list[Copy]:
         """This replica's state of some partitions."""
         hard_state, roles, cursors = self.hard_state, self.roles, self.hard_state.cursors
-        owners = {role: self._owner_by(role) for role in {roles[one] for one in partitions}}
-        positions = {cursor: cursor.position for cursor in {cursors[one] for one in partitions}}
+        leaders = {role: self._owner_by(role) for role in {roles[partition] for partition in partitions}}
+        positions = {cursor: cursor.position for cursor in {cursors[partition] for partition in partitions}}
         return [
             Copy(
                 hard_state.incarnation,
-                hard_state.promised[one],
-                positions[cursors[one]],
-                hard_state.conditions[one],
+                hard_state.promised[partition],
+                positions[cursors[partition]],
+                hard_state.conditions[partition],
                 changed,
-                owners[roles[one]],
+                leaders[roles[partition]],
             )
-            for one, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
+            for partition, changed in zip(partitions, hard_state.changed[partitions].tolist(), strict=True)
         ]
 
     def _owner_by(self, role: Term | Following | Election | None) -> NodeId:
-        """The node whose writes a replica takes in a role; empty if there is none."""
+        """Return the node whose writes this replica accepts in a role, or the empty id."""
         if isinstance(role, Following):
             return role.owner
         return self.me if isinstance(role, Term) or (role is not None and role.is_copying) else NodeId("")
 
     def on_new(self, session: ReplicaSession, message: Message) -> None:
-        """Answer the first message of a session. Raises a ``SadikError`` to refuse it."""
+        """Handle the first message of a session. Raises a ``SadikError`` to reject it."""
         if isinstance(message, Ask):
             self._answer(session, message)
         elif isinstance(message, Join):
@@ -380,8 +395,8 @@ class ExactBucket:
             raise ProtocolError(f"partitions must be 0 to {len(self.roles) - 1}")
 
     def _promise(self, partitions: Sequence[int], ballot: Ballot) -> None:
-        """Promise to accept no writes under a lower ballot, and give up the roles that it outbids."""
-        outbid = [one for one in partitions if self.hard_state.promised[one] < ballot]
+        """Promise to accept no writes under a lower ballot, and give up the roles held under one."""
+        outbid = [partition for partition in partitions if self.hard_state.promised[partition] < ballot]
         self.hard_state.promise(outbid, ballot)
         self._release(outbid, "another replica has a higher ballot", is_outbid=True)
         self.on_change(may_help=False)
@@ -400,7 +415,7 @@ class ExactBucket:
     def _follow(self, session: ReplicaSession, join: Join) -> None:
         partitions, ballot = [origin.partition for origin in join.origins], join.position.ballot
         self._check_partitions(partitions)
-        if any(self.hard_state.promised[one] > ballot for one in partitions):
+        if any(self.hard_state.promised[partition] > ballot for partition in partitions):
             session.end("this replica has promised to a higher ballot", is_outbid=True)
             return
         self._promise(partitions, ballot)
@@ -415,15 +430,15 @@ class ExactBucket:
 
     def _give_records(self, session: ReplicaSession, message: Compare) -> None:
         """Send differing records to a candidate, unless this replica's copy has changed since its vote."""
-        hard_state, partitions = self.hard_state, [one.partition for one in message.ranges]
+        hard_state, partitions = self.hard_state, [digests.partition for digests in message.ranges]
         self._check_partitions(partitions)
-        if [hard_state.cursors[one].position for one in partitions] != message.positions or any(
-            hard_state.promised[one].node != session.node for one in partitions
+        if [hard_state.cursors[partition].position for partition in partitions] != message.positions or any(
+            hard_state.promised[partition].node != session.node for partition in partitions
         ):
             raise Unavailable("the copy has changed")
         ballot = hard_state.promised[partitions[0]]
         self._schedule.yield_to_candidate(
-            [one for one, promised in enumerate(hard_state.promised) if promised == ballot],
+            [partition for partition, promised in enumerate(hard_state.promised) if promised == ballot],
             self.clock.monotonic_ns(),
         )
         if not message.is_salvaged and any(hard_state.conditions[one] != SOUND for one in partitions):
@@ -436,12 +451,12 @@ class ExactBucket:
             self.doubt(error.partition)
             raise
 
-    # Time.
+    # Ticks and elections.
 
     def on_tick(self, now_ns: int) -> None:
-        # A node that is back would get the invitations of all terms at once. An open term can wait for it.
+        # Invite for one open term per tick, or a returning node would get all invitations at once.
         has_invited = False
-        for term in [one for one in self.terms if not one.is_idle]:
+        for term in [term for term in self.terms if not term.is_idle]:
             if not (has_invited and term.is_open):
                 has_invited |= term.invite(now_ns)
             term.on_tick(now_ns, self.degraded)
@@ -455,7 +470,7 @@ class ExactBucket:
         self.due_ns = min(self._election_ns, self._chores_ns) if is_idle else 0
 
     def _do_chores(self, now_ns: int) -> bool:
-        """Do the periodic work that no request waits for. Returns whether some is left."""
+        """Run the periodic work that no request waits for. Returns whether any is left."""
         return any(
             [
                 self._places.end_avoidance(now_ns),
@@ -467,15 +482,15 @@ class ExactBucket:
         )
 
     def _reunite_terms(self) -> bool:
-        """End the parts of divided terms once all have opened, so that an election makes them one again.
+        """Retire terms with the same replicas once all are complete, so that one election merges them.
 
-        Each term costs messages of its own. Partitions that came back from several owners are such parts,
-        too. Returns whether parts are left.
+        Each term costs its own messages. Such terms result from a divided term, or from partitions that came
+        back from several leaders. Returns whether any are still waiting to be merged.
         """
-        kinds: dict[object, list[Term]] = {}
+        groups: dict[object, list[Term]] = {}
         for term in self.terms:
-            kinds.setdefault((term.wanted[0], frozenset(term.wanted), term.cursor.voters), []).append(term)
-        parts = [term for terms in kinds.values() if len(terms) > 1 for term in terms]
+            groups.setdefault((term.wanted[0], frozenset(term.wanted), term.cursor.voters), []).append(term)
+        parts = [term for terms in groups.values() if len(terms) > 1 for term in terms]
         if self.elections or not all(term.is_complete() for term in parts):
             return bool(parts)
         for term in parts:
@@ -489,14 +504,14 @@ class ExactBucket:
     def _elect(self, now_ns: int) -> None:
         """Hold an election for the partitions in which it is this node's turn."""
         conversion = self.hard_state.bucket.conversion
-        # Other replicas may not know of the exact bucket yet, and would fail the election.
+        # Other replicas may not know yet that the bucket was converted, and would fail the election.
         if self.has_resigned or (conversion is not None and conversion.is_ahead_at(self.me)):
             self._election_ns = NEVER_NS
             return
         if self._is_queued:
             if not self._may_elect():
                 return
-            # The replicas that come first have waited in queues of their own.
+            # Better-ranked replicas have been waiting in their own queues, so restart the delays.
             self._is_queued = False
             self._schedule.restart(now_ns)
         due, cut_off, next_ns = self._schedule.due(now_ns)
@@ -521,34 +536,38 @@ class ExactBucket:
             log.info("an election in the exact bucket %r has failed: %s", self.name, error)
         finally:
             self.elections.remove(election)
-            if left := [one for one in election.partitions if self.roles[one] is election]:
-                self._set_role(left, None)
+            if not_won := [
+                partition for partition in election.partitions if self.roles[partition] is election
+            ]:
+                self._set_role(not_won, None)
             if is_early and election.has_met_owner:
-                # That owner has probably gone by the next tick, so the election does not count as failed.
-                left = []
-            if left:
-                self._schedule.on_failed(left, self.clock.monotonic_ns())
+                # That leader will probably be gone by the next tick, so do not count this as a failure.
+                not_won = []
+            if not_won:
+                self._schedule.on_failed(not_won, self.clock.monotonic_ns())
                 self._counts.failed_elections += election.ballot is not None
-        self._announce_no_owner(left)
+        self._announce_no_owner(not_won)
 
     def _announce_no_owner(self, partitions: Collection[int]) -> bool:
-        """Tell the nodes that are no replicas that this replica has no owner. Returns False if none is up."""
-        has_told = False
+        """Send ``NoOwner`` to the live non-replicas of some partitions. Returns False if there are none."""
+        has_sent = False
         for node in filter(self.is_up, sorted(self.members() - {self.me}) if partitions else ()):
-            if foreign := sorted([one for one in partitions if node not in self.wanted[one]]):
+            if foreign := sorted(
+                [partition for partition in partitions if node not in self.wanted[partition]]
+            ):
                 session = self.sessions.begin(node, lambda message: None)
                 session.send(NoOwner(self.name, foreign))
                 session.forget()
-                has_told = True
-        return has_told
+                has_sent = True
+        return has_sent
 
-    # Copies that this node need not keep.
+    # Rebalancing.
 
     def lacks(self) -> int | None:
-        """Return a partition in which this node should be a sound voter and is not yet, or None."""
+        """Return a partition in which this node should be a voter with an intact copy but is not, or None."""
         for partition, wanted in enumerate(self.wanted):
             voters = self.hard_state.cursors[partition].voters
-            # Requests cannot reach an owner that has left the layout.
+            # Requests cannot reach a leader that has left the layout.
             if self.me in wanted and (
                 self._owner_by(self.roles[partition]) not in wanted
                 or len(voters) != 1
@@ -559,7 +578,7 @@ class ExactBucket:
         return None
 
     def _start_cleanup(self) -> bool:
-        """Begin to remove spare copies. Returns False if there is none that could go now."""
+        """Start removing copies that this node no longer needs. Returns False if none is removable now."""
         spare = spare_copies(self) if self._is_settled else []
         if spare and (self._cleanup is None or self._cleanup.done()):
             self._cleanup = asyncio.get_running_loop().create_task(remove_spare_copies(self, spare))

@@ -1,4 +1,9 @@
-"""Removes the copies of partitions of which this node is no replica any more."""
+"""Removal of a former replica's copies of strongly consistent partitions after rebalancing.
+
+``bucket.py`` runs this as background maintenance. A *spare* copy belongs to a partition that the layout no
+longer assigns to this node. It is removed only after a poll shows that a majority of the current voters has
+caught up with it (``voting.is_overtaken``).
+"""
 
 from __future__ import annotations
 
@@ -14,33 +19,36 @@ from sadik.node.ranges import digest_range
 
 
 def spare_copies(bucket: Candidate) -> list[int]:
-    """The partitions of which this node is a former replica, and whose present replicas it can reach."""
+    """Return the partitions that this node used to hold, if it reaches a majority of their replicas."""
     roles, emptied = bucket.roles, bucket.hard_state.emptied
     spare = [
-        one
-        for one, promised in enumerate(bucket.hard_state.promised)
-        if roles[one] is None
-        and one not in emptied
+        partition
+        for partition, promised in enumerate(bucket.hard_state.promised)
+        if roles[partition] is None
+        and partition not in emptied
         and promised != voting.NO_BALLOT
-        and _is_foreign(bucket, one)
+        and _is_foreign(bucket, partition)
     ]
-    can_ask = {nodes: reaches_majority(bucket, nodes) for nodes in {bucket.wanted[one] for one in spare}}
-    return [one for one in spare if can_ask[bucket.wanted[one]]]
+    can_ask = {
+        nodes: reaches_majority(bucket, nodes) for nodes in {bucket.wanted[partition] for partition in spare}
+    }
+    return [partition for partition in spare if can_ask[bucket.wanted[partition]]]
 
 
 def _is_foreign(bucket: Candidate, partition: int) -> bool:
+    """Whether this node neither has a role in the partition nor is one of its replicas."""
     return bucket.roles[partition] is None and bucket.me not in bucket.wanted[partition]
 
 
 async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
-    """Remove the copies that a majority of other voters has overtaken."""
+    """Poll the current replicas, and delete each copy that a majority of them has caught up with."""
     hard_state = bucket.hard_state
-    answers: Answers = {one: {} for one in partitions}
-    questions: dict[NodeId, list[int]] = {}
+    answers: Answers = {partition: {} for partition in partitions}
+    partitions_by_node: dict[NodeId, list[int]] = {}
     for one in partitions:
         for node in bucket.wanted[one]:
-            questions.setdefault(node, []).append(one)
-    await poll_replicas(bucket, answers, questions, None, lambda: False)
+            partitions_by_node.setdefault(node, []).append(one)
+    await poll_replicas(bucket, answers, partitions_by_node, None, lambda: False)
     for partition, copies in answers.items():
         after, last = digest_range(partition, hard_state.partition_bits)
         while _is_foreign(bucket, partition) and voting.is_overtaken(

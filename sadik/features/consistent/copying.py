@@ -1,11 +1,15 @@
-"""Gives a replica the same records as another one, page by page.
+"""State transfer: makes one replica's records equal to another's, page by page.
 
-The receiver sends a hash of each record that it has, and the source answers with the differences. The
-receiver changes a partition in one step if it can. So the partition stays sound at its old position if the
-source dies meanwhile. Only a partition with large differences is mixed for a while.
+A candidate copies from the most up-to-date replica (``election.py``), and a follower from its leader
+(``following.py``). The receiver sends ``Compare`` with a hash of each record that it has, and the source
+replies with the ``Differences``.
 
-An owner goes on writing while a follower copies. Its entries and its pages come in the order in which it has
-made them, so a page shows the effect of all entries before it.
+The receiver buffers a partition's differences and stores them in one atomic write if it can. The partition
+therefore stays intact at its old position if the source dies during the transfer. Only a partition with large
+differences is temporarily ``MIXED`` (``voting.py``).
+
+A leader keeps writing while a follower copies. Its entries and pages arrive in the order in which it produced
+them, so a page reflects all entries before it.
 """
 
 from __future__ import annotations
@@ -26,14 +30,14 @@ from sadik.node.ranges import digest_range
 from sadik.storage.engine import DIGEST_BYTES, Entry
 
 PAGE_RECORDS: Final = 1024
-"""The records and partitions of one page. A page takes a node about two milliseconds."""
+"""The size of a page, counting records and partitions. A page takes a node about two milliseconds."""
 PAGE_BYTES: Final = 1 << 20
 HELD_BYTES: Final = 8 << 20
-"""The most bytes of one partition's differences that wait in memory for its last page."""
+"""The most bytes of one partition's differences that are buffered until its last page arrives."""
 PATIENCE_PAGES: Final = 8
 """Partitions that are ready wait this many pages for those that are still being copied.
 
-Each further wait is twice as long, so a long copy makes few terms.
+Each further wait is twice as long, so that a long transfer creates few terms.
 """
 
 _HASHED_RECORD_BYTES: Final = 2 * DIGEST_BYTES
@@ -48,33 +52,36 @@ class UnreadableSource(CorruptRecord):
 
 
 def page_of(hard_state: HardState, after: bytes, last: bytes, count: int) -> tuple[list[Entry], bytes]:
-    """The first records of a range, keys and elements, and the digest up to which none is left out."""
-    found: list[Entry] = []
+    """Return the first keys and elements of a digest range, and the digest up to which none is missing."""
+    entries: list[Entry] = []
     for space in (hard_state.bucket.space, hard_state.bucket.space | ELEMENTS):
         page = hard_state.store.engine.scan(after, last, count, PAGE_BYTES, space)
         if page and hard_state.store.engine.scan(page[-1].digest, last, 1, 1, space):
             last = page[-1].digest
-        found += page
-    return [entry for entry in found if entry.digest <= last], last
+        entries += page
+    return [entry for entry in entries if entry.digest <= last], last
 
 
 def _hash_of(entry: Entry) -> bytes:
-    """The digest and a hash of a record. Fingerprints would not do, because two owners may use one stamp."""
+    """Return a record's digest and a hash of its bytes.
+
+    A version set's fingerprint would not do, because two leaders may use the same timestamp.
+    """
     return entry.digest + (bytes(DIGEST_BYTES) if entry.value is None else hashing.digest(entry.value)[:16])
 
 
 def differences(
     hard_state: HardState, ranges: Sequence[Range], *, skips_unreadable: bool
 ) -> list[Difference]:
-    """The source's answer for as many ranges as fill a page.
+    """Compute the source's reply to ``Compare``, for as many ranges as fit in a page.
 
     Raises:
-        Unreadable: A record cannot be read, and may not be skipped.
+        UnreadableSource: A record cannot be read, and ``skips_unreadable`` is false.
     """
-    found: list[Difference] = []
+    result: list[Difference] = []
     records = size = 0
     for partition, after, last, fingerprints in ranges:
-        theirs = {
+        remote_hashes = {
             fingerprints[at : at + _HASHED_RECORD_BYTES]
             for at in range(0, len(fingerprints), _HASHED_RECORD_BYTES)
         }
@@ -84,22 +91,22 @@ def differences(
         items = [
             (entry.digest, entry.name, entry.value)
             for entry in page
-            if entry.value is not None and _hash_of(entry) not in theirs
+            if entry.value is not None and _hash_of(entry) not in remote_hashes
         ]
-        gone = {one[:DIGEST_BYTES] for one in theirs} - {entry.digest for entry in page}
-        found.append(Difference(reached, items, sorted(one for one in gone if one <= reached)))
+        gone = {hashed[:DIGEST_BYTES] for hashed in remote_hashes} - {entry.digest for entry in page}
+        result.append(Difference(reached, items, sorted(digest for digest in gone if digest <= reached)))
         records += len(page) + 1
         size += sum(len(entry.value or b"") for entry in page)
         if reached < last or records >= PAGE_RECORDS or size >= PAGE_BYTES:
             break
-    return found
+    return result
 
 
 class CopyReceiver:
-    """Copies partitions from another replica: it makes the requests, and stores the differences.
+    """The receiving side of a state transfer, which builds the requests and stores the differences.
 
     Args:
-        cursor_of: Gives the position that a partition has once it is copied.
+        cursor_of: Returns the position that a partition has once it is copied.
 
     Attributes:
         left: The partitions that are not copied yet.
@@ -112,20 +119,20 @@ class CopyReceiver:
         self._hard_state = hard_state
         self._cursor_of = cursor_of
         self._asked: list[Range] = []
-        # The first partition is compared up to this digest. Its differences may wait in memory, where
-        # None stands for a removal.
+        # The first partition has been compared up to this digest. Its differences are buffered in ``_held``,
+        # where None stands for a removal.
         self._after = b""
         self._held: dict[bytes, Item | None] = {}
         self._held_bytes = 0
 
     def split(self) -> CopyReceiver:
-        """Give all partitions but the first to another receiver. No question may be open."""
+        """Move all partitions but the first to a new receiver. No request may be outstanding."""
         rest = CopyReceiver(self._hard_state, list(self.left)[1:], self._cursor_of)
         self.left = deque(list(self.left)[:1])
         return rest
 
     def question(self) -> list[Range]:
-        """Make the next request: some ranges of digests, with the hashes of this replica's records."""
+        """Build the next request: digest ranges, with the hashes of this replica's records in them."""
         self._asked = []
         records = size = 0
         for partition in self.left:
@@ -140,7 +147,7 @@ class CopyReceiver:
         return self._asked
 
     def take(self, answer: Sequence[Difference]) -> None:
-        """Store the answer to the last question. Raises ``ProtocolError`` or ``StorageError``."""
+        """Store the reply to the last request. Raises ``ProtocolError`` or ``StorageError``."""
         if not 0 < len(answer) <= len(self._asked):
             raise ProtocolError(f"{len(answer)} ranges were answered, and {len(self._asked)} asked for")
         cursors: dict[int, TermCursor] = {}
@@ -160,9 +167,10 @@ class CopyReceiver:
             self._spill()
 
     def sift(self, packet: bytes, removed: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
-        """The part of an entry that changes copied partitions. Raises as ``take``.
+        """Filter a leader's entry down to the changes in partitions that are already copied.
 
-        Changes in a range that is compared already join the differences. A later page brings all others.
+        Changes in the range that has already been compared join the buffered differences. All others are
+        dropped, because a later page brings them. Raises the same errors as ``take``.
         """
         left, partition_of = set(self.left), self._hard_state.partition_of
         items = _items_of(packet) if packet else []
@@ -179,7 +187,7 @@ class CopyReceiver:
         self._held_bytes += sum(len(stored) for _, _, stored in items) + DIGEST_BYTES * len(removed)
 
     def _spill(self) -> None:
-        """Store differences that are too large for memory, before their partition is compared."""
+        """Store the buffer early if it exceeds ``HELD_BYTES``, which makes the partition ``MIXED``."""
         if self._held_bytes > HELD_BYTES:
             self._hard_state.lower([self.left[0]], MIXED)
             self._store({})

@@ -1,13 +1,19 @@
-"""Elections: a replica becomes the owner of some partitions in four steps.
+"""Leader election for a set of partitions. ``bucket.py`` starts it when this replica's turn comes.
 
-1. It asks the other replicas for their states. It stops if one of them has an owner, or if too few answer.
-   So a node that is cut off disturbs nobody.
-2. It has them promise to a ballot above all that they know.
-3. It copies each partition from the replica that has all confirmed writes (``voting.source_of``).
-4. It begins terms, which open once a majority follows. If the copy is long, the partitions that are ready do
-   not wait for the others.
+1. Pre-vote. The candidate sends ``Ask`` without a ballot, and the other replicas reply with their states
+   (``Copies``). It stops if one of them has a leader, or if too few reply. An isolated node therefore does
+   not disrupt a working leader.
+2. Promise. It sends ``Ask`` with a ballot higher than any that the replicas reported, and they promise to
+   accept no writes under a lower one.
+3. State transfer. It copies each partition from the replica that has all confirmed writes
+   (``voting.source_of``), using ``Compare`` and ``Differences``.
+4. It begins terms, which open once a majority follows. If the transfer is long, the partitions that are ready
+   do not wait for the others.
 
-Two elections at once are slow, but never wrong, because only one ballot keeps the promises of a majority.
+Concurrent elections are slow but safe, because only one ballot keeps the promises of a majority.
+
+If a majority has lost data, step 3 finds no such replica. The candidate then waits for all members to reply,
+and *salvages* the partition: it continues from the best remaining copy, and reports a possible loss.
 """
 
 from __future__ import annotations
@@ -32,7 +38,7 @@ from sadik.ids import NodeId
 log = logging.getLogger("sadik.exact")
 
 ANSWER_S: Final = 2.0
-"""The time-out for a replica's answer."""
+"""The timeout for a replica's reply."""
 
 Answers = dict[int, dict[NodeId, Copy]]
 """By partition, the state of each replica that has answered."""
@@ -67,7 +73,7 @@ class Candidate(Protocol):
 
 
 class _ChosenCopy(NamedTuple):
-    """The replica's copy from which a new owner continues a partition, and its voters."""
+    """The copy from which a new leader continues a partition, and the voters of the new term."""
 
     source: NodeId
     copy: Copy
@@ -86,18 +92,25 @@ class _Transfer(NamedTuple):
 async def poll_replicas(
     bucket: Candidate,
     answers: Answers,
-    questions: Mapping[NodeId, list[int]],
+    partitions_by_node: Mapping[NodeId, list[int]],
     ballot: Ballot | None,
     is_enough: Callable[[], bool],
 ) -> None:
-    """Ask each node about some partitions, until all have answered or the ``answers`` are enough."""
-    waiting, is_over = {node for node, partitions in questions.items() if partitions}, asyncio.Event()
+    """Send ``Ask`` to each node, and collect the replicas' states in ``answers``.
+
+    Returns once all nodes have replied, ``is_enough`` returns True, or the timeout has passed. With a ballot,
+    a state is recorded only if the replica has promised that ballot.
+    """
+    waiting, is_over = (
+        {node for node, partitions in partitions_by_node.items() if partitions},
+        asyncio.Event(),
+    )
 
     def on_answer(node: NodeId, message: Message) -> None:
         waiting.discard(node)
-        if isinstance(message, Copies) and len(message.copies) == len(questions[node]):
+        if isinstance(message, Copies) and len(message.copies) == len(partitions_by_node[node]):
             bucket.hard_state.note_opened(message.opened)
-            for partition, copy in zip(questions[node], message.copies, strict=True):
+            for partition, copy in zip(partitions_by_node[node], message.copies, strict=True):
                 if ballot is None or copy.promised == ballot:
                     answers[partition][node] = copy
         if not waiting or is_enough():
@@ -106,7 +119,7 @@ async def poll_replicas(
     sessions = [bucket.sessions.begin(node, partial(on_answer, node)) for node in sorted(waiting)]
     try:
         for session in sessions:
-            if not session.send(Ask(bucket.name, questions[session.node], ballot)):
+            if not session.send(Ask(bucket.name, partitions_by_node[session.node], ballot)):
                 waiting.discard(session.node)
         if waiting and not is_enough():
             await woken(is_over, ANSWER_S + bucket.limits.extra_ms() / 1000)
@@ -116,12 +129,12 @@ async def poll_replicas(
 
 
 class Election:
-    """One attempt to own some partitions.
+    """One attempt to become the leader of some partitions.
 
     Attributes:
-        ballot: None until the second step.
-        is_copying: The third step is under way, and others should not begin anew.
-        has_met_owner: Some replica has named an owner in the first step.
+        ballot: None until step 2.
+        is_copying: Step 3 is in progress, and other replicas should not start an election.
+        has_met_owner: Some replica reported a leader during the pre-vote.
     """
 
     def __init__(self, bucket: Candidate, partitions: Sequence[int]) -> None:
@@ -137,93 +150,102 @@ class Election:
     async def run(self) -> None:
         """Run the election. Raises ``Unavailable`` or ``StorageError`` if it fails."""
         answers = await self._pre_vote()
-        able = [one for one in self._still_mine(answers) if self._may_own(one, answers[one])]
-        if not able:
+        electable = [
+            partition
+            for partition in self._still_mine(answers)
+            if self._may_own(partition, answers[partition])
+        ]
+        if not electable:
             return
-        known = (copy.promised for one in able for copy in answers[one].values())
-        highest = max(*known, *(self._hard_state.promised[one] for one in able))
-        # These are thousands of objects. Together with the next answers they would start the cycle collector.
+        known = (copy.promised for partition in electable for copy in answers[partition].values())
+        highest = max(*known, *(self._hard_state.promised[partition] for partition in electable))
+        # Free these thousands of objects, or the next replies would trigger Python's cycle collector.
         answers.clear()
         ballot = self.ballot = Ballot(highest.number + 1, self._me, self._bucket.run)
-        self._hard_state.promise(able, ballot)
+        self._hard_state.promise(electable, ballot)
         self._hard_state.save()
-        # The own promise comes first. So any node that asks all members hears of this ballot.
+        # Persist this node's own promise first, so that any node that polls all members sees this ballot.
         await self._hard_state.durable()
-        promised = self._own_copies(self._still_mine(able))
-        questions = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
-        await poll_replicas(self._bucket, promised, questions, ballot, partial(self._is_known, promised))
+        promised = self._own_copies(self._still_mine(electable))
+        requests = {node: sorted(asked & promised.keys()) for node, asked in self._asked.items()}
+        await poll_replicas(self._bucket, promised, requests, ballot, partial(self._is_known, promised))
         choices = {
-            one: choice for one in self._still_mine(promised) if (choice := self._choose(one, promised[one]))
+            partition: choice
+            for partition in self._still_mine(promised)
+            if (choice := self._choose(partition, promised[partition]))
         }
         self.is_copying = True
         await self._copy_and_begin(choices)
 
     def _still_mine(self, partitions: Collection[int]) -> list[int]:
-        """Filter some partitions for those in which this election is still under way."""
-        return [one for one in partitions if self._bucket.roles[one] is self]
+        """Return those of the partitions in which this election is still the node's role."""
+        return [partition for partition in partitions if self._bucket.roles[partition] is self]
 
     def _own_copies(self, partitions: Sequence[int]) -> Answers:
         copies = self._bucket.copies_of(partitions)
-        return {one: {self._me: copy} for one, copy in zip(partitions, copies, strict=True)}
+        return {partition: {self._me: copy} for partition, copy in zip(partitions, copies, strict=True)}
 
     async def _pre_vote(self) -> Answers:
-        """Ask each partition's replicas, then the voters that they name, and then further nodes.
+        """Poll each partition's replicas, then the voters that they report, and then further nodes.
 
-        Those are all members if none is down, and otherwise the nodes that other partitions have named.
+        The further nodes are all members if none is down, and otherwise the nodes that were polled about
+        other partitions.
         """
         bucket, answers = self._bucket, self._own_copies(self.partitions)
         while not self._is_known(answers):
-            questions = self._new_questions(self._named(answers))
-            if not questions:
+            requests = self._new_questions(self._named(answers))
+            if not requests:
                 members = bucket.members() - self._hard_state.unaware
                 nodes = members if all(map(bucket.is_up, members)) else self._asked
-                questions = self._new_questions(dict.fromkeys(nodes, self.partitions))
-            if not questions:
+                requests = self._new_questions(dict.fromkeys(nodes, self.partitions))
+            if not requests:
                 break
-            await poll_replicas(bucket, answers, questions, None, partial(self._is_known, answers))
+            await poll_replicas(bucket, answers, requests, None, partial(self._is_known, answers))
         return answers
 
     def _named(self, answers: Answers) -> dict[NodeId, list[int]]:
-        """By node, the partitions of which it is a replica, or a voter by some answer."""
+        """Return, by node, the partitions of which it is a replica, or a voter according to some reply."""
         alike: dict[tuple[tuple[NodeId, ...], tuple[Voters, ...]], list[int]] = {}
-        for one, copies in answers.items():
+        for partition, copies in answers.items():
             voters = tuple([copy.position.voters for copy in copies.values()])
-            alike.setdefault((self._bucket.wanted[one], voters), []).append(one)
+            alike.setdefault((self._bucket.wanted[partition], voters), []).append(partition)
         named: dict[NodeId, list[int]] = {}
         for (wanted, voters), partitions in alike.items():
             for node in {*wanted}.union(*map(voting.nodes_of, voters)):
                 named.setdefault(node, []).extend(partitions)
         return named
 
-    def _new_questions(self, wishes: Mapping[NodeId, Iterable[int]]) -> dict[NodeId, list[int]]:
-        """Leave out the questions that were asked before, and note the others."""
-        questions = {}
-        for node in sorted(wishes.keys() - {self._me}):
+    def _new_questions(self, partitions_by_node: Mapping[NodeId, Iterable[int]]) -> dict[NodeId, list[int]]:
+        """Drop the partitions that each node was already asked about, and record the rest as asked."""
+        requests = {}
+        for node in sorted(partitions_by_node.keys() - {self._me}):
             asked = self._asked.setdefault(node, set())
-            if new := sorted({*wishes[node]} - asked):
-                questions[node] = new
+            if new := sorted({*partitions_by_node[node]} - asked):
+                requests[node] = new
                 asked.update(new)
-        return questions
+        return requests
 
     def _is_known(self, answers: Answers) -> bool:
+        """Whether the replies show, for each partition, either a copy to start from or a leader."""
         return all(
             voting.source_of(copies, self._me) or any(copy.owner for copy in copies.values())
             for copies in answers.values()
         )
 
     def _may_own(self, partition: int, copies: dict[NodeId, Copy]) -> bool:
-        """Whether to take a ballot. If another replica has an owner, requests go by way of that replica."""
-        busy = next(iter([node for node, copy in copies.items() if copy.owner]), None)
-        self._bucket.pass_by(partition, busy)
-        self.has_met_owner |= busy is not None
-        choice = None if busy else self._choose(partition, copies)
+        """Whether to start a ballot. If another replica has a leader, requests are routed via it instead."""
+        via = next(iter([node for node, copy in copies.items() if copy.owner]), None)
+        self._bucket.pass_by(partition, via)
+        self.has_met_owner |= via is not None
+        choice = None if via else self._choose(partition, copies)
         if choice is None:
             return False
-        # A voter has the records already. A new replica would have to copy them all while requests wait.
+        # A voter already has the records. A new replica would have to copy them all while requests wait.
         me = self._me, self._hard_state.incarnation
         return me in choice.voters[0] or me in choice.voters[-1] or choice.is_salvaged
 
     def _choose(self, partition: int, copies: dict[NodeId, Copy]) -> _ChosenCopy | None:
+        """Choose the copy to continue from, salvaging one if necessary. None if too few have replied."""
         if source := voting.source_of(copies, self._me):
             return _ChosenCopy(source, copies[source], copies[source].position.voters, False)
         wanted = self._bucket.wanted[partition]
@@ -238,60 +260,63 @@ class Election:
         return _ChosenCopy(source, copies[source], (voters,), not is_new)
 
     async def _copy_and_begin(self, choices: dict[int, _ChosenCopy]) -> None:
-        """Copy page by page from all sources in turn, and begin terms at growing intervals."""
+        """Copy pages from all sources round-robin, and begin terms for finished partitions.
+
+        The intervals at which terms begin double, so that a long transfer creates few terms.
+        """
         sources: dict[tuple[NodeId, bool], dict[int, Copy]] = {}
-        for one, choice in choices.items():
+        for partition, choice in choices.items():
             if choice.source != self._me:
-                sources.setdefault((choice.source, choice.is_salvaged), {})[one] = choice.copy
+                sources.setdefault((choice.source, choice.is_salvaged), {})[partition] = choice.copy
         transfers = [
             _Transfer(source, is_salvaged, self._copying(copies, is_salvaged=is_salvaged))
             for (source, is_salvaged), copies in sources.items()
         ]
-        pages, patience = 0, PATIENCE_PAGES
-        while transfers := [one for one in transfers if one.copying.left]:
+        pages, wait_pages = 0, PATIENCE_PAGES
+        while transfers := [other for other in transfers if other.copying.left]:
             transfers.append(transfer := transfers.pop(0))
             await self._copy_page(transfer, choices)
             pages += 1
-            if is_late := pages == patience:
-                patience *= 2
-                transfers += [one._replace(copying=one.copying.split()) for one in transfers]
+            if is_late := pages == wait_pages:
+                wait_pages *= 2
+                transfers += [other._replace(copying=other.copying.split()) for other in transfers]
             if is_late or (pages > PATIENCE_PAGES and not transfer.copying.left):
-                left = {one for other in transfers for one in other.copying.left}
-                self._begin({one: choices[one] for one in choices.keys() - left})
+                left = {partition for other in transfers for partition in other.copying.left}
+                self._begin({partition: choices[partition] for partition in choices.keys() - left})
         self._begin(choices)
 
     def _copying(self, copies: dict[int, Copy], *, is_salvaged: bool) -> CopyReceiver:
-        """Prepare to take over the copies of another replica, with their positions."""
+        """Prepare to copy from one source the partitions that differ, and to adopt its positions."""
         hard_state = self._hard_state
         cursors = {
             position: hard_state.new_cursor(position)
-            for position in {it.position: 0 for it in copies.values()}
+            for position in {copy.position: 0 for copy in copies.values()}
         }
 
         def cursor_of(partition: int) -> TermCursor:
             return cursors[copies[partition].position]
 
         differing = []
-        for one in self._still_mine(copies):
+        for partition in self._still_mine(copies):
             is_same = voting.is_unchanged(
-                hard_state.cursors[one].position, copies[one].position, copies[one].changed
+                hard_state.cursors[partition].position, copies[partition].position, copies[partition].changed
             )
-            if not is_same or is_salvaged or hard_state.conditions[one] != SOUND:
-                differing.append(one)
+            if not is_same or is_salvaged or hard_state.conditions[partition] != SOUND:
+                differing.append(partition)
         return CopyReceiver(hard_state, differing, cursor_of)
 
     async def _copy_page(self, transfer: _Transfer, choices: dict[int, _ChosenCopy]) -> None:
         source, is_salvaged, copying = transfer
         ranges = copying.question()
-        positions = [choices[one.partition].copy.position for one in ranges]
+        positions = [choices[digests.partition].copy.position for digests in ranges]
         answer = await self._ask(source, Compare(self._bucket.name, ranges, positions, is_salvaged))
         if len(self._still_mine(copying.left)) < len(copying.left):
             raise Unavailable("another replica has a higher ballot")
         copying.take(answer.ranges)
 
-    async def _ask(self, source: NodeId, question: Compare) -> Differences:
+    async def _ask(self, source: NodeId, request: Compare) -> Differences:
         def start(done: Callable[[Message], None]) -> None:
-            if not session.listen(done).send(question):
+            if not session.listen(done).send(request):
                 done(End("it cannot be reached"))
 
         session = self._bucket.sessions.begin(source, lambda message: None)
@@ -310,26 +335,26 @@ class Election:
         return answer
 
     def _begin(self, choices: dict[int, _ChosenCopy]) -> None:
-        """Begin one term for all partitions that have the same voters and the same replicas."""
+        """Begin one term for each group of partitions with the same voters and the same replicas."""
         assert self.ballot is not None
         groups: dict[tuple[object, ...], dict[int, Position]] = {}
-        for one in self._still_mine(sorted(choices)):
-            choice, wanted = choices[one], self._bucket.wanted[one]
+        for partition in self._still_mine(sorted(choices)):
+            choice, wanted = choices[partition], self._bucket.wanted[partition]
             group = choice.voters, choice.is_salvaged, wanted[0], frozenset(wanted)
-            groups.setdefault(group, {})[one] = choice.copy.position
+            groups.setdefault(group, {})[partition] = choice.copy.position
         for bases in groups.values():
             first = choices[next(iter(bases))]
             stamp = max(position.stamp for position in bases.values()) + 1
             if first.is_salvaged:
                 self._note_losses(bases)
-                # No other copy may pass for the same as this one.
+                # Mark the partitions as changed, so that no other copy is considered equal to this one.
                 self._hard_state.changed[list(bases)] = stamp
             position = Position(self.ballot, stamp, first.voters)
             self._bucket.begin_term(bases, position, is_salvaged=first.is_salvaged)
 
     def _note_losses(self, bases: dict[int, Position]) -> None:
         name = self._bucket.name.decode(errors="replace")
-        if empty := [one for one, base in bases.items() if base == NOWHERE]:
+        if empty := [partition for partition, base in bases.items() if base == NOWHERE]:
             self._hard_state.note_loss(empty, is_total=True)
             log.warning(
                 "%d partitions of the exact bucket %r have lost all of their copies, and begin empty",

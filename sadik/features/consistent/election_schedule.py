@@ -1,7 +1,8 @@
-"""The times at which a replica holds elections. No answer to a client depends on them.
+"""Election timers of one strongly consistent bucket (``bucket.py``). Safety does not depend on them.
 
-A replica that has lost its owner waits by its rank among the replicas. It holds no election that it cannot
-win for lack of links, and it repeats a failed one less and less often.
+A replica that has lost its leader waits in proportion to its *rank*, which is the number of live replicas
+that are preferred as leader. It holds no election while it lacks links to a majority, and it retries a failed
+election with exponential back-off.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from sadik.ids import NodeId
 
 NEVER_NS: Final = 1 << 63
 RANK_NS: Final = 300_000_000
-"""A replica waits this long for each replica that comes before it."""
+"""A replica waits this long for each better-ranked replica."""
 _RETRY_NS: Final = 250_000_000
-"""The least time between two elections of a replica. Up to twice as much is added by chance."""
+"""The minimum time between two elections of a replica. Up to twice as much is added as jitter."""
 _BACKOFF_MAX_NS: Final = 4_000_000_000
-"""The longest further pause after elections that have failed in a row."""
+"""The longest back-off after consecutive failed elections."""
 _YIELD_NS: Final = 1_000_000_000
 """A replica holds no election for this long after it has answered another candidate."""
 _CUT_OFF: Final = -1
@@ -41,12 +42,12 @@ class ElectionHost(Protocol):
 
 
 class DueElections(NamedTuple):
-    """The partitions in which this node has no role, by whether an election is due.
+    """The partitions in which this node has no role, classified by whether an election is due.
 
     Attributes:
-        now: This node should hold an election for these.
-        cut_off: This node is a replica of these, and reaches too few others.
-        next_ns: The next turn in any other partition.
+        now: The partitions for which this node should hold an election now.
+        cut_off: The partitions of which this node is a replica, but reaches no majority.
+        next_ns: The earliest time at which an election is due in any other partition.
     """
 
     now: list[int]
@@ -59,7 +60,7 @@ class ElectionSchedule:
 
     Attributes:
         vacant: The partitions in which this node has no role, and may be a replica.
-        ownerless: The partitions in which this replica has looked for an owner in vain, or cannot look.
+        ownerless: The partitions in which this replica has failed to find a leader, or reaches no majority.
     """
 
     def __init__(self, bucket: ElectionHost, entropy: Entropy, now_ns: int) -> None:
@@ -67,7 +68,7 @@ class ElectionSchedule:
         self.ownerless: set[int] = set()
         self._bucket = bucket
         self._entropy = entropy
-        # Ranks count from the later one of the bucket's time and the partition's.
+        # A rank's delay starts at ``_since_ns`` or at the partition's ``_free_ns``, whichever is later.
         self._since_ns = now_ns
         self._free_ns = [0] * len(bucket.hard_state.cursors)
         self._failures = self._backoff_ns = 0
@@ -77,10 +78,11 @@ class ElectionSchedule:
         self._since_ns = now_ns
 
     def on_news(self) -> None:
-        """A link or the layout has changed, so a failed election may succeed now."""
+        """Reset the back-off, because a changed link or layout may let a failed election succeed."""
         self._failures = self._backoff_ns = 0
 
     def free(self, partitions: Iterable[int], now_ns: int) -> None:
+        """Start the rank delay of some partitions at the given time."""
         for partition in partitions:
             self._free_ns[partition] = now_ns
 
@@ -89,7 +91,7 @@ class ElectionSchedule:
         self.free(partitions, now_ns + _YIELD_NS + self._bucket.limits.extra_ns(2))
 
     def on_failed(self, partitions: Collection[int], now_ns: int) -> None:
-        """Back off after an election that has not won some partitions."""
+        """Back off after an election has failed to win some partitions."""
         self._failures = self._failures + 1 if self.ownerless.issuperset(partitions) else 0
         self.ownerless.update(partitions)
         self.free(partitions, now_ns + _RETRY_NS + random_uint64(self._entropy) % (2 * _RETRY_NS))
@@ -97,15 +99,15 @@ class ElectionSchedule:
 
     def due(self, now_ns: int) -> DueElections:
         bucket, hard_state = self._bucket, self._bucket.hard_state
-        now: list[int] = []
+        due_now: list[int] = []
         cut_off: list[int] = []
         next_ns, rank_ns = NEVER_NS, RANK_NS + bucket.limits.extra_ns()
         ranks: dict[object, int | None] = {}
         for partition in sorted(self.vacant):
-            kind = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
-            if kind not in ranks:
-                ranks[kind] = self._rank(partition)
-            if (rank := ranks[kind]) is None:
+            state = bucket.wanted[partition], hard_state.cursors[partition], hard_state.conditions[partition]
+            if state not in ranks:
+                ranks[state] = self._rank(partition)
+            if (rank := ranks[state]) is None:
                 self.vacant.discard(partition)
                 self.ownerless.discard(partition)
             elif rank == _CUT_OFF:
@@ -115,10 +117,10 @@ class ElectionSchedule:
                 if partition in self.ownerless:
                     at_ns = max(at_ns, self._backoff_ns)
                 if at_ns <= now_ns:
-                    now.append(partition)
+                    due_now.append(partition)
                 else:
                     next_ns = min(next_ns, at_ns)
-        return DueElections(now, cut_off, next_ns)
+        return DueElections(due_now, cut_off, next_ns)
 
     def _rank(self, partition: int) -> int | None:
         """The number of replicas whose turn comes before this node's; None if this node is no replica."""
@@ -130,12 +132,14 @@ class ElectionSchedule:
             return None
         if bucket.me not in wanted and bucket.hard_state.conditions[partition] == voting.INCOMPLETE:
             return None
-        # The voters that this replica knows may be outdated, so a majority of any set may be enough.
-        if not any(reaches_majority(bucket, nodes) for nodes in (wanted, *(dict(one) for one in sets))):
+        # The voters that this replica knows of may be outdated, so a majority of any one set may suffice.
+        if not any(
+            reaches_majority(bucket, nodes) for nodes in (wanted, *(dict(voter_set) for voter_set in sets))
+        ):
             return _CUT_OFF
-        able = [node for node in replicas if bucket.is_up(node)]
-        able.sort(key=lambda node: (bool(voters) and node not in voters, node in bucket.degraded))
-        return able.index(bucket.me)
+        live = [node for node in replicas if bucket.is_up(node)]
+        live.sort(key=lambda node: (bool(voters) and node not in voters, node in bucket.degraded))
+        return live.index(bucket.me)
 
 
 def reaches_majority(bucket: ElectionHost, nodes: Collection[NodeId]) -> bool:

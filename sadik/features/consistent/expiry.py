@@ -1,7 +1,9 @@
-"""Expiry and garbage collection in exact buckets, which the owner does as writes of its own.
+"""Expiry, deletes and garbage collection in strongly consistent buckets.
 
-Only the owner does this, as entries of its term. A replica that went by its own clock could drop a lock too
-early, or show a key again that a client has seen expire.
+Only the leader does this work, and it replicates the results as entries of its term (``term.py``). A follower
+that used its own clock could release a lock too early, or show a key again that a client has seen expire.
+
+``write_records``, which stores changed records as one entry, also commits transactions (``replication.py``).
 """
 
 from __future__ import annotations
@@ -18,28 +20,28 @@ from sadik.node.data.records import Record
 from sadik.storage.engine import Entry
 
 ENTRY_BYTES_MAX = 64 << 20
-"""The most bytes of one entry beside its largest record. An entry must fit into one message."""
+"""The size limit of one entry, not counting its largest record. An entry must fit in one message."""
 
 
 def has_expired(term: Term, name: bytes, stored: bytes, now_ms: int) -> bool:
-    """Whether a key or a field has expired, and no delete says so yet."""
+    """Whether a key or hash field has expired, but has not been deleted yet."""
     if not 0 <= versions.next_expiry(stored, -1) <= now_ms:
         return False
     key = name[: key_bytes(name)]
     if key == name:
         return 0 <= typed.look(stored, 0, 0).expires_at_ms <= now_ms
-    # The expiry may be that of a value which a delete of the key has ended.
-    (owner,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
-    if owner is None:
+    # The expiry may belong to a field value that an earlier delete of the key has already hidden.
+    (key_set,) = term.hard_state.store.sets([digest_in(term.hard_state.bucket, key)])
+    if key_set is None:
         return False
-    return 0 <= typed.look(stored, typed.look(owner, 0, 0).bottom, 0, True).expires_at_ms <= now_ms
+    return 0 <= typed.look(stored, typed.look(key_set, 0, 0).bottom, 0, True).expires_at_ms <= now_ms
 
 
 def packet_of(batch: columns.Batch) -> bytes:
-    """The sets that the writes of a batch have made."""
+    """Encode the version sets that a batch's writes have produced, as a packet for the followers."""
     offsets = memoryview(batch.set_offsets).cast("q").tolist()
-    made = array("i", [index for index in range(batch.count) if offsets[index] != offsets[index + 1]])
-    return packets.encode_sets(batch, made, WRITE)
+    written = array("i", [index for index in range(batch.count) if offsets[index] != offsets[index + 1]])
+    return packets.encode_sets(batch, written, WRITE)
 
 
 def check_entry(sizes: Sequence[int]) -> None:
@@ -70,9 +72,9 @@ def write_records(term: Term, records: Sequence[Record], removed: Sequence[bytes
 
 
 def delete(term: Term, keys: Iterable[Item], removed: Sequence[bytes] = ()) -> None:
-    """End keys and expired fields, and remove further records.
+    """Delete keys and expired fields in one entry, and also remove the records in ``removed``.
 
-    A key with elements leaves a tombstone, which hides them.
+    A key with elements leaves a tombstone, which hides them. Other records are simply removed.
     """
     bucket, store = term.hard_state.bucket, term.hard_state.store
     records: list[Record] = []
@@ -106,7 +108,7 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
     bucket, store = term.hard_state.bucket, term.hard_state.store
     ended: list[Item] = []
     hidden: list[bytes] = []
-    owners: dict[bytes, typed.View | None] = {}
+    key_views: dict[bytes, typed.View | None] = {}
     expired = 0
     for digest, _, _, name, stored in entries:
         assert stored is not None, "the collector leaves out records that cannot be read"
@@ -118,12 +120,12 @@ def collect(term: Term, entries: Iterable[Entry], now_ms: int) -> int:
             if is_expired or is_empty or versions.is_dead(stored):
                 ended.append((digest, name, stored))
             continue
-        if key not in owners:
-            (found,) = store.sets([digest_in(bucket, key)])
-            owners[key] = None if found is None else typed.look(found, 0, 0)
-        if (owner := owners[key]) is not None:
-            view = typed.look(stored, owner.bottom, 0, True)
-            if owner.kind != name[len(key)] or (view.value is None and view.total is None):
+        if key not in key_views:
+            (key_set,) = store.sets([digest_in(bucket, key)])
+            key_views[key] = None if key_set is None else typed.look(key_set, 0, 0)
+        if (key_view := key_views[key]) is not None:
+            view = typed.look(stored, key_view.bottom, 0, True)
+            if key_view.kind != name[len(key)] or (view.value is None and view.total is None):
                 hidden.append(digest)
             elif 0 <= view.expires_at_ms <= now_ms:
                 ended.append((digest, name, stored))

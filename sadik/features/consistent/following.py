@@ -1,4 +1,9 @@
-"""A follower's side of a term: it stores the owner's entries in order, and confirms each round."""
+"""The follower's side of a term. ``term.py`` is the leader's side, and describes the protocol.
+
+``bucket.py`` creates a ``Following`` when a leader sends ``Join``. The follower stores the entries of each
+``Round`` in order, and acknowledges the round with ``Confirm``. Meanwhile it copies the partitions that
+differ from the leader's (``copying.py``). Its acknowledgements count only once that transfer is complete.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +19,12 @@ from sadik.features.consistent.voting import SOUND, is_unchanged
 
 
 class Following:
-    """Follows one owner in some partitions. The hard state has promised to the owner's ballot.
+    """This node's role as the follower of one leader in some partitions.
+
+    The hard state must already have promised the leader's ballot.
 
     Args:
-        on_end: Called once, when this replica follows no more.
+        on_end: Called once, when this replica stops following.
     """
 
     def __init__(
@@ -31,7 +38,9 @@ class Following:
         self._on_end = on_end
         self._round = join.round
         cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
-        positions = {one: one.position for one in {hard_state.cursors[one] for one in self.partitions}}
+        positions = {
+            shared: shared.position for shared in {hard_state.cursors[one] for one in self.partitions}
+        }
         same: list[int] = []
         differing: list[int] = []
         for partition, base, changed in join.origins:
@@ -42,7 +51,7 @@ class Following:
         self._copying = CopyReceiver(hard_state, differing, lambda partition: cursor)
 
     def begin(self) -> None:
-        """Answer the owner, and ask for the records that differ."""
+        """Acknowledge to the leader, and request the next page of differing records, if any."""
         self.confirm()
         self._compare()
 
@@ -51,20 +60,20 @@ class Following:
         self._on_end(self)
 
     def confirm(self) -> None:
-        """Tell the owner of all that is stored now, once it is durable. Raises ``StorageError``."""
+        """Acknowledge everything stored so far to the leader, once it is durable. Raises ``StorageError``."""
         self._hard_state.save()
         is_full = self._hard_state.store.memory.is_full
         message = Confirm(self._round, self._hard_state.incarnation, not self._copying.left, is_full)
         self._hard_state.when_durable(partial(self._send, message))
 
     def _send(self, message: Message) -> None:
-        # The owner drops a follower that is silent for long.
+        # A failed send is ignored, because the leader drops a follower that stays silent.
         self._session.send(message)
 
     def _compare(self) -> None:
         name, left = self._hard_state.bucket.name, list(self._copying.left)
         if left and not self._session.send(Compare(name, self._copying.question(), [], left=left)):
-            # This replica would confirm all rounds, and never become whole.
+            # Otherwise this replica would acknowledge all rounds, but never finish its transfer.
             self.leave("the queue to the owner is full")
 
     def _on_message(self, message: Message) -> None:
@@ -86,7 +95,7 @@ class Following:
             if self._copying.left:
                 packet, removed = self._copying.sift(packet, removed)
             packets += [packet] if packet else []
-            # Several entries are one step, unless a later one might write a record that this one removes.
+            # Store entries in one write, unless a later one might write a record that this one removes.
             if removed or entry.voters is not None or entry is message.entries[-1]:
                 hard_state.append(
                     self._cursor, entry.stamp, hard_state.batch_of(*packets), removed, entry.voters

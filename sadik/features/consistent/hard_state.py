@@ -1,8 +1,12 @@
-"""The durable state of a replica of an exact bucket: records, promises and positions.
+"""The persistent state of a replica of a strongly consistent bucket (Raft's "hard state").
 
-Every change is one step of the engine (``Engine.write_step``), so records and positions agree after any
-crash. The partitions of one term share a ``TermCursor``. So a write stores one small value beside its
-records, and the whole table is stored only when owners change.
+It consists of the records and, per partition, the promised ballot, the position and the condition of the copy
+(``voting.py``). Elections, leaders and followers all write through ``HardState``.
+
+Every change is one *step*, an atomic write of the engine (``Engine.write_step``), so records and positions
+agree after any crash. The partitions of one term share their position, a ``TermCursor``. A write therefore
+stores only one small value with its records. The *table* of all partitions is stored only when other state
+changes, such as the leader.
 """
 
 from __future__ import annotations
@@ -39,12 +43,12 @@ from sadik.node.data.store import Store
 from sadik.storage.service import SyncService
 
 STAMP_LIMIT: Final = (1 << 64) - 1
-"""The stamps of an exact bucket are not bound to the wall clock."""
+"""The timestamps of a strongly consistent bucket may be arbitrarily far ahead of the wall clock."""
 LOSS_SHOWN_MS: Final = 86_400_000
-"""A node reports a loss of data for this long, which is a day."""
+"""A node reports a data loss for this long (one day)."""
 
 _STAMP: Final = struct.Struct("<QQ")
-"""The serial number and the stamp of a cursor."""
+"""The stored form of a cursor's serial number and timestamp."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,8 +56,8 @@ class TermCursor:
     """A mutable position that the partitions of one term share.
 
     Attributes:
-        serial: No other cursor of this hard state has this number.
-        slot: The name of the stored stamp. It is the first partition of the term.
+        serial: A number that is unique among the cursors of this hard state.
+        slot: The term's first partition, which names the system value that stores the timestamp.
     """
 
     ballot: Ballot
@@ -68,7 +72,7 @@ class TermCursor:
 
 
 class SalvagedPartitions(NamedTuple):
-    """Partitions of a bucket that a node has salvaged, so they may lack acknowledged writes.
+    """Partitions that a node has continued from the best remaining copy, which may lack writes.
 
     Attributes:
         is_total: No replica had a copy, so the partitions began empty.
@@ -81,7 +85,7 @@ class SalvagedPartitions(NamedTuple):
 
 
 class _StateRow(msgspec.Struct, array_like=True):
-    """Partitions with the same state. ``serial`` names their cursor."""
+    """Partitions with the same state. ``serial`` identifies their cursor."""
 
     promised: Ballot
     serial: int
@@ -99,7 +103,7 @@ class _StateTable(msgspec.Struct, array_like=True):
 
 
 def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) -> dict[int, TermCursor]:
-    """The cursors of a table by serial number, with the stamps that were stored after the table."""
+    """Return a table's cursors by serial number, advanced to the timestamps stored after the table."""
     cursors = {fields[3]: TermCursor(*fields) for fields in table.cursors}
     for cursor in cursors.values():
         serial, stamp = _STAMP.unpack(stored.get(b"%b:%d" % (name, cursor.slot), bytes(_STAMP.size)))
@@ -109,7 +113,7 @@ def _cursors_of(table: _StateTable, name: bytes, stored: Mapping[bytes, bytes]) 
 
 
 def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[Position, int]]:
-    """The position and the condition of each partition in an engine's system values; empty without any.
+    """Read each partition's position and condition from an engine's system values; empty if absent.
 
     Raises:
         CorruptRecord: The hard state cannot be read.
@@ -121,27 +125,31 @@ def stored_states(stored: Mapping[bytes, bytes], space: int) -> dict[int, tuple[
         table = msgspec.msgpack.decode(stored[name], type=_StateTable)
         cursors = _cursors_of(table, name, stored)
         return {
-            one: (cursors[row.serial].position, row.condition) for row in table.rows for one in row.partitions
+            partition: (cursors[row.serial].position, row.condition)
+            for row in table.rows
+            for partition in row.partitions
         }
 
 
 class HardState:
-    """Stores one replica's records, promises and positions for one exact bucket, in atomic steps.
+    """Stores one replica's records, promises and positions for one bucket, in atomic steps.
 
     Args:
         stored: The system values of the engine.
-        always_syncs: A step counts only once it is on disk, whatever the node's mode of syncs is.
+        always_syncs: A step counts only after fsync, whatever the node's sync mode is.
 
     Attributes:
-        incarnation: A random number that changes when this replica may have forgotten something.
-        promised, cursors, conditions: By partition.
-        changed: By partition, a stamp after which its records have not changed.
+        incarnation: A random number that changes when this replica may have lost a promise or a write.
+        promised: By partition, the highest ballot that this replica has promised.
+        cursors: By partition, the position of this replica's copy.
+        conditions: By partition, the condition of the copy (``voting.CONDITIONS``).
+        changed: By partition, a timestamp after which its records have not changed.
         emptied: Partitions that are known to have no records here.
-        opened: A bit for each partition that has ever served requests, as far as this node has heard. The
-            first byte has 0 to 7.
+        opened: A bitmap of the partitions that have ever served requests, as far as this node knows. The
+            first byte holds partitions 0 to 7.
         losses: The recent salvages by this node.
-        unaware: The members that have been absent since this run of the node saw the bucket created. They
-            have no copy, so the first election does without them.
+        unaware: The members that have been absent since this process saw the bucket created. They have no
+            copy, so the first election does not wait for them.
     """
 
     def __init__(
@@ -174,7 +182,7 @@ class HardState:
         self._name = b"exact:%d" % bucket.space
         self._shift = np.uint16(16 - partition_bits)
         self._serial = self._ticket = 0
-        # The rows of the last table, the row of each partition, and the partitions that have moved since.
+        # The rows of the last table, each partition's row, and the partitions whose state has changed since.
         self._rows: defaultdict[tuple[Ballot, TermCursor, int], set[int]] = defaultdict(set)
         self._row_of = [set[int]()] * count
         self._moved = set(range(count))
@@ -200,10 +208,12 @@ class HardState:
 
     def _table(self) -> bytes:
         rows = self._rows
-        for one in self._moved:
-            self._row_of[one].discard(one)
-            row = self._row_of[one] = rows[self.promised[one], self.cursors[one], self.conditions[one]]
-            row.add(one)
+        for partition in self._moved:
+            self._row_of[partition].discard(partition)
+            row = self._row_of[partition] = rows[
+                self.promised[partition], self.cursors[partition], self.conditions[partition]
+            ]
+            row.add(partition)
         self._moved = set()
         for state in [state for state, row in rows.items() if not row]:
             del rows[state]
@@ -211,17 +221,17 @@ class HardState:
         table = _StateTable(
             self.incarnation,
             self._serial,
-            [(one.ballot, one.stamp, one.voters, one.serial, one.slot) for one in cursors],
+            [(cursor.ballot, cursor.stamp, cursor.voters, cursor.serial, cursor.slot) for cursor in cursors],
             [
-                _StateRow(ballot, cursor.serial, condition, list(some))
-                for (ballot, cursor, condition), some in rows.items()
+                _StateRow(ballot, cursor.serial, condition, list(partitions))
+                for (ballot, cursor, condition), partitions in rows.items()
             ],
             self.opened,
             self.losses,
         )
         return msgspec.msgpack.encode(table)
 
-    # Changes in memory. The next step stores them.
+    # Changes in memory, which the next step persists.
 
     def new_cursor(self, position: Position, slot: int = 0) -> TermCursor:
         self._serial += 1
@@ -237,14 +247,14 @@ class HardState:
         self._is_saved = False
 
     def settle(self, partitions: Iterable[int], cursor: TermCursor) -> None:
-        """Note that partitions have exactly the records of a position."""
+        """Mark partitions as intact: they have exactly the records of the cursor's position."""
         for partition in partitions:
             self.cursors[partition], self.conditions[partition] = cursor, SOUND
             self._moved.add(partition)
         self._is_saved = False
 
     def lower(self, partitions: Iterable[int], condition: int) -> None:
-        """Note that partitions are no longer sound. Their positions still count as votes."""
+        """Downgrade the condition of some partitions. Their positions still count in elections."""
         for partition in partitions:
             if self.conditions[partition] > condition:
                 self.conditions[partition] = condition
@@ -252,7 +262,7 @@ class HardState:
                 self._is_saved = False
 
     def note_opened(self, bits: bytes) -> bool:
-        """Mark partitions as having served requests. Returns whether that is news."""
+        """Add a bitmap of partitions that have served requests. Returns whether any was new."""
         both = int.from_bytes(self.opened, "little") | int.from_bytes(bits[: len(self.opened)], "little")
         before, self.opened = self.opened, both.to_bytes(len(self.opened), "little")
         self._is_saved &= before == self.opened
@@ -260,7 +270,7 @@ class HardState:
 
     def bits_of(self, partitions: Iterable[int]) -> bytes:
         """Encode partitions as a bitmap like ``opened``."""
-        return sum([1 << one for one in partitions]).to_bytes(len(self.opened), "little")
+        return sum([1 << partition for partition in partitions]).to_bytes(len(self.opened), "little")
 
     def has_opened(self, partition: int) -> bool:
         return bool(self.opened[partition >> 3] >> (partition & 7) & 1)
@@ -275,7 +285,7 @@ class HardState:
 
     def recent_losses(self) -> list[SalvagedPartitions]:
         now_ms = self.store.clock.wall_ms()
-        return [one for one in self.losses if now_ms - one.time_ms < LOSS_SHOWN_MS]
+        return [loss for loss in self.losses if now_ms - loss.time_ms < LOSS_SHOWN_MS]
 
     def renew_incarnation(self) -> None:
         """Make this replica a new voter, because its disk may have lost promises and writes."""
@@ -283,7 +293,7 @@ class HardState:
         self.lower(range(len(self.cursors)), DOUBTED)
         self._is_saved = False
 
-    # Steps. Each raises StorageError if the engine refuses, and has stored nothing then.
+    # Steps. If the engine rejects one, it raises StorageError and stores nothing.
 
     def save(self) -> None:
         if not self._is_saved:
@@ -297,7 +307,7 @@ class HardState:
         removed: Sequence[bytes],
         voters: Voters | None,
     ) -> None:
-        """Store an entry of a term, and move its cursor."""
+        """Store an entry of a term, and advance the term's cursor."""
         before = cursor.voters
         if voters is not None:
             cursor.voters, self._is_saved = voters, False
@@ -315,7 +325,7 @@ class HardState:
     def adopt(
         self, batch: columns.Batch | None, removed: Sequence[bytes], cursors: Mapping[int, TermCursor]
     ) -> None:
-        """Store records of another replica. They give some partitions the positions in ``cursors``."""
+        """Store records copied from another replica, and give finished partitions their ``cursors``."""
         before = [(partition, self.cursors[partition], self.conditions[partition]) for partition in cursors]
         for partition, cursor in cursors.items():
             self.settle([partition], cursor)
@@ -339,14 +349,15 @@ class HardState:
         self._is_saved = True
 
     async def durable(self) -> None:
-        """Return once all steps are as durable as the node promises. Raises ``StorageFailed``."""
+        """Wait until all steps are durable, if the sync mode requires it. Raises ``StorageFailed``."""
         if self._awaits_syncs:
             await self._sync.on_disk(self._ticket)
 
     def when_durable(self, done: Callable[[], None]) -> None:
-        """Call ``done`` once all steps are as durable as the node promises.
+        """Call ``done`` once all steps are durable, or at once if the sync mode does not wait.
 
-        After a failed sync it is never called, and the other nodes take the silence for "unknown".
+        After a failed fsync ``done`` is never called, and the other nodes treat the silence as an unknown
+        outcome.
         """
         if not self._awaits_syncs or self._ticket <= self.store.engine.durable_ticket:
             done()
@@ -364,10 +375,10 @@ class HardState:
         return int.from_bytes(digest[:2], "big") >> (16 - self.partition_bits)
 
     def batch_of(self, *given: bytes) -> columns.Batch | None:
-        """Packets of version sets as writes that replace the stored sets.
+        """Decode packets of version sets into a batch of writes that replace the stored sets.
 
         Raises:
-            MemoryFull, ProtocolError: This replica cannot take them.
+            MemoryFull, ProtocolError: This replica cannot accept the sets.
         """
         if not any(given):
             return None
@@ -383,7 +394,10 @@ class HardState:
 def store_step(
     store: Store, batch: columns.Batch | None, removed: Sequence[bytes], system: Sequence[tuple[bytes, bytes]]
 ) -> int:
-    """Write records and hard state atomically; returns the ticket. These records are in no Merkle tree."""
+    """Write records and hard state atomically, and return the engine's sync ticket.
+
+    No Merkle tree is updated, because strongly consistent buckets do not use anti-entropy.
+    """
     if has_listeners := store.changes.has_listeners:
         store.changes.prepare(batch, removed)
     try:

@@ -1,7 +1,14 @@
-"""The messages between the replicas of exact buckets.
+"""The messages between the replicas of strongly consistent buckets.
 
-All are of the kind EXACT, so a node takes them in the order in which they were sent. The request id of a
-message names its *session*: one question with its answer, or all messages between an owner and one follower.
+Ask -> Copies           candidate to replica: pre-vote, or a request for a promise
+Join, Round -> Confirm  leader to follower: invitation, then replication and acknowledgement
+Compare -> Differences  candidate or follower to the source of a state transfer
+NoOwner                 replica to non-replica: route requests via another replica
+End                     either side: close or reject a session
+
+All have the frame kind ``EXACT``, so a node handles them in the order in which they were sent. A message's
+request id identifies its *session*: one request with its reply, or all messages between a leader and one
+follower (``sessions.py``).
 """
 
 from __future__ import annotations
@@ -16,14 +23,14 @@ from sadik.node.data.items import Item
 
 
 class _ExactMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A MessagePack array that begins with the number of its class."""
+    """A MessagePack array that begins with the tag of its class."""
 
 
 class Ask(_ExactMessage, tag=1, frozen=True):
-    """Asks for a replica's state of some partitions. With a ballot, the replica first promises to it.
+    """Requests a replica's state of some partitions. With a ballot, the replica first promises it.
 
     Attributes:
-        opened: The sender's ``HardState.opened``, or nothing. The receiver adds it to its own.
+        opened: The sender's ``HardState.opened``, or empty. The receiver merges it into its own.
     """
 
     bucket: bytes
@@ -40,7 +47,7 @@ class Copies(_ExactMessage, tag=2, frozen=True):
 
 
 class Origin(NamedTuple):
-    """The position from which an owner has continued a partition, and the stamp of the last change."""
+    """The position from which a leader continued a partition, and the timestamp of its last change."""
 
     partition: int
     base: Position
@@ -48,7 +55,7 @@ class Origin(NamedTuple):
 
 
 class Join(_ExactMessage, tag=3, frozen=True):
-    """The owner makes the receiver a follower. The message counts as the ``round`` of its term."""
+    """A leader's invitation to follow its term. It counts as round number ``round`` of that term."""
 
     bucket: bytes
     round: int
@@ -57,12 +64,12 @@ class Join(_ExactMessage, tag=3, frozen=True):
 
 
 class Entry(NamedTuple):
-    """One change of a term's partitions, which counts whole or not at all.
+    """One atomic change of a term's partitions, like an entry of Raft's log.
 
     Attributes:
         packet: The version sets that replace the stored ones (``kernels.packets``); empty for none.
-        removed: The digests of records that go.
-        voters: The voters from this entry on; None if they stay.
+        removed: The digests of the records to remove.
+        voters: The voters from this entry on; None if they do not change.
     """
 
     stamp: int
@@ -72,20 +79,24 @@ class Entry(NamedTuple):
 
 
 class Round(_ExactMessage, tag=4, frozen=True):
-    """The owner's next entries. A round without entries confirms reads."""
+    """The leader's next entries. A round without entries confirms the leadership for reads."""
 
     number: int
     entries: list[Entry]
 
 
 class Confirm(_ExactMessage, tag=5, frozen=True):
-    """A follower's acknowledgement of all rounds up to ``round``. It counts only if ``is_whole``."""
+    """A follower's acknowledgement of all rounds up to ``round``.
+
+    It counts towards a majority only if ``is_whole``, which means that the follower's state transfer is
+    complete.
+    """
 
     round: int
     incarnation: int
     is_whole: bool
     is_full: bool = False
-    """The replica has reached its limit of memory."""
+    """The replica has reached its memory limit."""
 
 
 class Range(NamedTuple):
@@ -98,13 +109,13 @@ class Range(NamedTuple):
 
 
 class Compare(_ExactMessage, tag=6, frozen=True):
-    """Asks for the records that differ.
+    """Requests the records that differ from the sender's, as one page of a state transfer.
 
     Attributes:
-        positions: The position that the receiver must have in each range. Empty if the sender follows the
-            receiver.
-        is_salvaged: The sender takes a copy that is not sound, because no better one is left.
-        left: All partitions that a follower has not copied yet, in its order.
+        positions: For each range, the position that the receiver's copy must still have. Empty if the sender
+            is a follower of the receiver.
+        is_salvaged: The sender accepts a copy that is not intact, because no better one is left.
+        left: All partitions that a follower has not copied yet, in the order in which it copies them.
     """
 
     bucket: bytes
@@ -123,16 +134,16 @@ class Difference(NamedTuple):
 
 
 class Differences(_ExactMessage, tag=7, frozen=True):
-    """The answer to ``Compare`` for its first ranges. Only the last one may end early."""
+    """The reply to ``Compare``, for a prefix of its ranges. Only the last range may be incomplete."""
 
     ranges: list[Difference]
 
 
 class End(_ExactMessage, tag=8, frozen=True):
-    """The sender ends a session, or refuses a question.
+    """Closes a session, or rejects a request.
 
     Attributes:
-        is_outbid: The sender has promised to a higher ballot.
+        is_outbid: The sender has promised a higher ballot.
     """
 
     reason: str
@@ -140,7 +151,7 @@ class End(_ExactMessage, tag=8, frozen=True):
 
 
 class NoOwner(_ExactMessage, tag=9, frozen=True):
-    """A replica reaches no owner of some partitions. Nodes that are no replicas should ask another one."""
+    """Tells a non-replica that the sender reaches no leader, so that it tries another replica."""
 
     bucket: bytes
     partitions: list[int]

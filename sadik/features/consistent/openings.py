@@ -1,7 +1,8 @@
-"""Tells all members which partitions have ever served requests.
+"""Tells all members which partitions have *opened*, that is, have ever served requests.
 
-A partition whose replicas have all lost their disks looks like a new one. Only the other members can tell the
-difference. They answer each election of a partition without a copy, and name the opened partitions then.
+A partition whose replicas have all lost their disks looks like a new one, and only the other members can tell
+the difference. An election for a partition without a copy polls all members, and their replies list the
+opened partitions. ``bucket.py`` calls ``tell`` when a partition opens, and repeats it as maintenance.
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ class OpenedPartitions:
 
     def __init__(self, bucket: Candidate) -> None:
         self._bucket = bucket
-        # By member, the opened partitions that it is known to have stored.
+        # By member, the bitmap of opened partitions that it has acknowledged.
         self._known: dict[NodeId, bytes] = {}
         self._sessions: dict[NodeId, ReplicaSession] = {}
 
     def forget(self, node: NodeId) -> None:
-        """Forget what a node was told, because it may come back with another disk."""
+        """Forget what a node has acknowledged, because it may come back with another disk."""
         self._known.pop(node, None)
 
     def tell(self) -> bool:
-        """Tell the members that are up. Returns False if they all know."""
+        """Send the bitmap to the live members that have not acknowledged it. False if there are none."""
         bucket, opened = self._bucket, self._bucket.hard_state.opened
         members = sorted(bucket.members() - {bucket.me}) if any(opened) else []
         unaware = [node for node in members if self._known.get(node) != opened and bucket.is_up(node)]

@@ -1,7 +1,8 @@
-"""The replica that should own each partition of an exact bucket.
+"""Chooses the preferred leader of each partition of a strongly consistent bucket, for ``bucket.py``.
 
-A pipeline waits for a round whenever its writes turn to another term. So all partitions with the same
-replicas get the same owner. The bucket's name breaks ties, so different buckets load different nodes.
+A pipeline waits for a replication round whenever its next write belongs to another term. All partitions with
+the same replicas therefore get the same leader, so that they can share a term. A hash of the bucket's name
+breaks ties, so that different buckets load different nodes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ Replicas = tuple[int, ...]
 
 
 def with_common_owners(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucket: bytes) -> list[Replicas]:
-    """The replicas of each partition, in the order in which they should own it.
+    """Return the replicas of each partition, ordered by their preference as leader.
 
     Args:
         rows: The replicas of each partition, by their numbers in ``nodes``.
@@ -24,14 +25,14 @@ def with_common_owners(rows: Sequence[Replicas], nodes: Sequence[NodeId], bucket
     sets = list(map(frozenset, rows))
     sizes = Counter(sets)
     ranks = [blake2b(b"%b %b" % (node.encode(), bucket), digest_size=8).digest() for node in nodes]
-    # A replica set without an owner counts equally for all of its nodes.
+    # Until a replica set has a leader, its load is shared equally by all of its nodes.
     loads = [0] * len(nodes)
     for replicas, size in sizes.items():
         for number in replicas:
             loads[number] += size
     orders = {}
     for replicas, size in sizes.most_common():
-        order = orders[replicas] = tuple(sorted(replicas, key=lambda one: (loads[one], ranks[one])))
+        order = orders[replicas] = tuple(sorted(replicas, key=lambda number: (loads[number], ranks[number])))
         for number in order:
             loads[number] += size * (len(order) - 1) if number == order[0] else -size
     return [orders[replicas] for replicas in sets]

@@ -1,4 +1,8 @@
-"""Connects strongly consistent buckets to the core."""
+"""Connects strongly consistent buckets to the core, by implementing its ``BucketProtocol`` hook.
+
+The core calls it instead of its quorum logic to route and run batches, collect garbage, check whether
+rebalancing may advance, and shut down.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ class LeaderProtocol(BucketProtocol):
             leave_to_handlers(flight, span)
         table = self._batches.table(span.bucket.name, view, is_passed=source == quorum.PEER)
         if not span.first:
-            # The first call tells the tally where the batch comes from.
+            # The tally records the batch's source on the first call, so make that call with an empty range.
             flight.tally.route(0, 0, table, 1, 1, 0, 0, source, False)
         flight.tally.route(span.first, span.stop, table, 1, 1, 0, 0, quorum.CLIENT, False)
         flight.is_far |= len(view.site_names) > 1
@@ -48,7 +52,7 @@ class LeaderProtocol(BucketProtocol):
     async def resign(self, timeout_ms: int, election_ms: int) -> None:
         self._exact.resign()
         await until(lambda: not self._exact.has_terms, timeout_ms)
-        # Elections keep the other nodes busy, so their quorums need this node most now.
+        # Stay until the elections end: they keep the other nodes busy, so quorums need this node most now.
         await until(lambda: self._exact.has_other_owners, election_ms)
 
     async def close(self) -> None:

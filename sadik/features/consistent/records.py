@@ -1,6 +1,10 @@
-"""Requests for the owner of an exact partition, and its answers: records, collections, marks and flushes.
+"""Requests to the leader of a strongly consistent partition, and the leader's handling of them.
 
-The owner answers once a majority has confirmed. So another node gets a copy that cannot be lost any more.
+They read records, whole collections and the marks that ``WATCH`` compares, and they flush and restore
+partitions. ``replication.py`` uses the reads when a transaction needs a key that another node leads.
+
+The leader replies only after a majority has confirmed the state that it read, so the requester never gets
+data that could still be lost.
 """
 
 from __future__ import annotations
@@ -44,16 +48,16 @@ from sadik.node.ranges import digest_range, range_of
 
 Found = dict[Address, Record]
 Load = Callable[[HashedKey, int, int], Awaitable[kernel.CollectionIndex]]
-"""Gives this node's collection of a key and a kind, above a floor."""
+"""Loads this node's copy of a collection, given its key, its kind and its clear timestamp."""
 
 _PAGE_KEYS: Final = 1024
 _PAGE_BYTES: Final = 1 << 20
 _CONCURRENT_MAX: Final = 32
-"""The most partitions whose owners one request asks concurrently."""
+"""The most partitions whose leaders one request contacts concurrently."""
 
 
 class _CopyDotSource(DotSource):
-    """The ``DotSource`` of records that cannot be committed."""
+    """The ``DotSource`` of read-only copies of records, which cannot be committed."""
 
     def stamp_above(self, stamp: int) -> int:
         return stamp + 1
@@ -63,7 +67,7 @@ COPIED: Final = _CopyDotSource(EXACT_ACTOR, 0)
 
 
 class _OwnerRequest(Packed, array_like=True, frozen=True):
-    """A request for the owner of a partition."""
+    """A request for the leader of a partition."""
 
     bucket: BucketName
     partition: Unsigned
@@ -71,7 +75,7 @@ class _OwnerRequest(Packed, array_like=True, frozen=True):
 
 
 class ReadSets(_OwnerRequest, tag=1, frozen=True):
-    """Asks for records, each named by its key and perhaps its element."""
+    """Requests records. Each of ``places`` is ``(key,)`` or ``(key, element)``."""
 
     places: list[tuple[bytes, ...]]
 
@@ -92,7 +96,7 @@ class Restore(_OwnerRequest, tag=4, frozen=True):
 
 
 class Mark(_OwnerRequest, tag=5, frozen=True):
-    """Asks for the mark of a key (``KeyMask``)."""
+    """Requests a key's mark, the value that ``WATCH`` compares to detect a change."""
 
     key: bytes
 
@@ -101,12 +105,12 @@ OwnerRequest = ReadSets | ReadCollection | Clear | Restore | Mark
 
 
 class OwnerReply(Packed, array_like=True, frozen=True):
-    """The owner's reply, which a majority has confirmed.
+    """The leader's reply, which a majority has confirmed.
 
     Attributes:
-        number: The owner's wall clock for ``ReadSets``, the floor of a collection, the mark of a key, or the
-            keys that stay in a ``Restore``.
-        exist: For each record of ``ReadSets``, whether it is a collection with an element.
+        number: The leader's wall clock for ``ReadSets``, the clear timestamp for ``ReadCollection``, the mark
+            for ``Mark``, or the number of keys that kept another value for ``Restore``.
+        exist: For each record of ``ReadSets``, whether it is a collection with at least one element.
     """
 
     number: int = 0
@@ -115,11 +119,12 @@ class OwnerReply(Packed, array_like=True, frozen=True):
 
 
 class ExactRecords:
-    """Asks the owners of exact partitions, and answers for this node's terms.
+    """Sends requests to the leaders of partitions, and serves them for this node's terms.
 
     Args:
-        deadline_ns: Gives the end of a request with some options.
-        is_stale: ``Waking.is_stale``.
+        deadline_ns: Returns the deadline of a request with the given options.
+        is_stale: Returns whether a peer's message may have waited through a pause of this node
+            (``Waking.is_stale``).
     """
 
     def __init__(
@@ -146,16 +151,16 @@ class ExactRecords:
         return hard_state.partition_of(HashedKey.of(hard_state.bucket, key).digest)
 
     def owner(self, bucket: bytes, key: bytes, *, is_passed: bool = False) -> NodeId | None:
-        """The node to which requests on a key go; None if they stay here."""
-        place = self._buckets[bucket].places(is_passed=is_passed)[self.partition_of(bucket, key)]
-        return None if isinstance(place, Term) else place
+        """Return the node to forward a key's requests to; None if this node leads, or knows no route."""
+        route = self._buckets[bucket].places(is_passed=is_passed)[self.partition_of(bucket, key)]
+        return None if isinstance(route, Term) else route
 
-    # The owner's records.
+    # Local records.
 
     def _records(self, term: Term | None, addresses: Sequence[Address]) -> Found:
-        """This node's records. The owner first deletes the keys that have expired."""
+        """Read this node's records. If it is the leader (``term``), it first deletes the expired keys."""
         store = self._store
-        wanted: list[BucketAddress] = [(store.buckets.get(bucket), *place) for bucket, *place in addresses]
+        wanted: list[BucketAddress] = [(store.buckets.get(bucket), *names) for bucket, *names in addresses]
         while True:
             before_ms = store.clock.wall_ms()
             records = store.records(wanted)
@@ -172,7 +177,10 @@ class ExactRecords:
             expiry.delete(term, expired)
 
     def doubt(self, term: Term | None, name: bytes, digest: bytes) -> None:
-        """Have a copy with an unreadable record replaced. Raises ``Misrouted`` if the term ends."""
+        """Have the copy of a partition with an unreadable record replaced by another replica's.
+
+        Raises ``Misrouted`` if the term is no longer open afterwards.
+        """
         bucket = self._buckets[name]
         bucket.doubt(bucket.hard_state.partition_of(digest))
         if term is not None and not term.is_open:
@@ -186,7 +194,7 @@ class ExactRecords:
         self, term: Term | None, named: HashedKey, kind: int
     ) -> kernel.CollectionIndex | None:
         """Load this node's copy of a collection. Raises ``Misrouted`` if the term ends meanwhile."""
-        found: kernel.CollectionIndex | None = None
+        loaded: kernel.CollectionIndex | None = None
         while term is None or term.is_open:
             (record,) = self._records(term, [(named.bucket.name, named.key)]).values()
             if record.kind != kind:
@@ -198,8 +206,8 @@ class ExactRecords:
             ) is not None:
                 record.dot_source.expire_fields(named.digest, cached.collection, record.now_ms)
                 return cached.collection
-            found = await self._load(named, kind, record.view.bottom)
-            if not found.is_whole:
+            loaded = await self._load(named, kind, record.view.bottom)
+            if not loaded.is_whole:
                 self.doubt(term, named.bucket.name, named.digest)
                 raise CorruptRecord("a record of this collection cannot be read")
         raise Misrouted(OWNER_CHANGED)
@@ -210,7 +218,9 @@ class ExactRecords:
         try:
             for first in range(0, count, _CONCURRENT_MAX):
                 partitions = range(first, min(count, first + _CONCURRENT_MAX))
-                await wait_all(self.ask(Clear(name, one, 0), self.deadline_ns(options)) for one in partitions)
+                await wait_all(
+                    self.ask(Clear(name, partition, 0), self.deadline_ns(options)) for partition in partitions
+                )
         except SadikError as error:
             why = str(error).rpartition("; ")[0] or str(error)
             raise Unavailable(
@@ -218,18 +228,22 @@ class ExactRecords:
             ) from error
 
     async def restore(self, name: bytes, partition: int, pieces: list[restoring.Piece]) -> int:
-        """``restoring.restore`` at the owner, confirmed by a majority. Raises ``Unavailable``."""
+        """Run ``restoring.restore`` at the leader, and wait for a majority. Raises ``Unavailable``."""
         return (
             await self.ask(Restore(name, partition, 0, pieces), self.deadline_ns(RequestOptions()))
         ).number
 
     async def wait_until_open(self, name: bytes, options: RequestOptions) -> None:
-        """Return once each partition has an owner that a majority follows. Raises ``Unavailable``."""
-        # Partitions with the same replicas open together, so one of them stands for all.
-        partitions = list({replicas: one for one, replicas in enumerate(self._buckets[name].wanted)}.values())
-        await wait_all(self.ask(ReadSets(name, one, 0, []), self.deadline_ns(options)) for one in partitions)
+        """Return once each partition has a leader that a majority follows. Raises ``Unavailable``."""
+        # Partitions with the same replicas open together, so it is enough to probe one of them.
+        partitions = list(
+            {replicas: partition for partition, replicas in enumerate(self._buckets[name].wanted)}.values()
+        )
+        await wait_all(
+            self.ask(ReadSets(name, partition, 0, []), self.deadline_ns(options)) for partition in partitions
+        )
 
-    # Requests for the owner.
+    # Requests to the leader.
 
     async def _pause(self, error: Unavailable, deadline_ns: int) -> None:
         """Sleep for a tick before a retry. Raises the error instead if no retry can succeed in time."""
@@ -240,7 +254,10 @@ class ExactRecords:
         await asyncio.sleep(TICK_MS / 1000)
 
     async def ask(self, request: OwnerRequest, deadline_ns: int) -> OwnerReply:
-        """The confirmed answer of a partition's owner, which may be this node. Raises ``Unavailable``."""
+        """Return the confirmed reply of a partition's leader, which may be this node.
+
+        Retries until the deadline while there is no leader. Raises ``Unavailable``.
+        """
         while True:
             try:
                 return await self._pass_on(request, deadline_ns, is_passed=False)
@@ -250,14 +267,14 @@ class ExactRecords:
     async def _pass_on(self, request: OwnerRequest, deadline_ns: int, *, is_passed: bool) -> OwnerReply:
         if (bucket := self._buckets.get(request.bucket)) is None:
             raise Unavailable("the bucket has just become plain; nothing was done")
-        place = bucket.places(is_passed=is_passed)[request.partition]
-        if place is None:
+        route = bucket.places(is_passed=is_passed)[request.partition]
+        if route is None:
             raise no_owner(bucket, request.partition)
-        if isinstance(place, Term):
-            reply = await self._answer(place, request)
+        if isinstance(route, Term):
+            reply = await self._answer(route, request)
             try:
                 await result_of(
-                    partial(place.confirm, deadline_ns=deadline_ns, used=lambda: [request.partition])
+                    partial(route.confirm, deadline_ns=deadline_ns, used=lambda: [request.partition])
                 )
             except Unavailable as error:
                 raise outcome_of(error, wrote=isinstance(request, Clear | Restore)) from None
@@ -265,13 +282,13 @@ class ExactRecords:
         left_ms = max(1, (deadline_ns - self._now_ns()) // 1_000_000)
         payload = encode(msgspec.structs.replace(request, timeout_ms=left_ms))
         try:
-            call = self._peers.call(place, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
+            call = self._peers.call(route, Kind.OWNER, payload, timeout_ms=left_ms, round_trips=0)
             return decoded(await call, OwnerReply)
         except Unavailable as error:
             # A late ``Clear`` would delete keys that were written after the flush was acknowledged.
             if not error.maybe_applied or isinstance(request, Clear):
                 raise
-            # A read may run twice, so the next owner gets it.
+            # A read is safe to repeat, so retry it at the next leader.
             raise Misrouted(f"{str(error).partition('; ')[0]}; nothing was read") from None
 
     async def _serve(self, peer: NodeId, payload: bytes) -> bytes:
@@ -286,18 +303,18 @@ class ExactRecords:
         return encode(await self._pass_on(request, deadline_ns, is_passed=True))
 
     async def _answer(self, term: Term, request: OwnerRequest) -> OwnerReply:
-        """The owner's reply, which is not confirmed yet."""
+        """Execute a request as the leader. The caller must still have a majority confirm the reply."""
         if isinstance(request, ReadSets):
             now_ms = self._store.clock.wall_ms()
-            addresses = [(request.bucket, *place) for place in request.places]
-            found = self._records(term, addresses)
-            records = [found[address] for address in addresses]
+            addresses = [(request.bucket, *names) for names in request.places]
+            by_address = self._records(term, addresses)
+            records = [by_address[address] for address in addresses]
             exist = [not record.element and bool(record.kind) and record.exists for record in records]
             if not all(record.readable for record in records):
                 raise CorruptRecord("the stored record of this key cannot be read")
             for record, exists in zip(records, exist, strict=True):
                 if record.kind == typed.HASH and not exists:
-                    # This removes the expired fields, which the next owner might show again.
+                    # Loading the hash removes its expired fields, which the next leader might show again.
                     with suppress(LimitReached, WrongType):
                         await self._local_collection(
                             term, HashedKey.of(term.hard_state.bucket, record.key), typed.HASH
@@ -306,10 +323,10 @@ class ExactRecords:
                 now_ms, [(record.digest, record.name, record.stored) for record in records], exist
             )
         if isinstance(request, Mark):
-            # The read deletes a key that has expired already, which must not count as a change.
+            # The read deletes an already expired key now, so that this does not count as a change later.
             (record,) = self._records(term, [(request.bucket, request.key)]).values()
             if record.kind in (typed.SET, typed.SORTED):
-                # Only a collection in memory shows that a write has left a member as it was.
+                # Only a cached collection can show that a write has left a member unchanged.
                 with suppress(LimitReached, WrongType):
                     await self._local_collection(
                         term, HashedKey.of(term.hard_state.bucket, request.key), record.kind
@@ -326,7 +343,7 @@ class ExactRecords:
         return OwnerReply()
 
     def _readable(self, term: Term, name: bytes, key: bytes) -> Record:
-        """The owner's record of a key. A salvaged term takes an unreadable record for a missing one."""
+        """Read a key as the leader. A salvaged term treats an unreadable record as missing."""
         (record,) = self._records(term, [(name, key)]).values()
         if not record.readable:
             record.begin_with(b"")
@@ -358,7 +375,7 @@ class ExactRecords:
             if not term.is_open:
                 raise Misrouted(OWNER_CHANGED)
             lost = [entry.digest for entry in page if entry.value is None]
-            keys = [(one.digest, one.name, one.value) for one in page if one.value is not None]
+            keys = [(entry.digest, entry.name, entry.value) for entry in page if entry.value is not None]
             expiry.delete(term, keys, lost)
             after = page[-1].digest
             await asyncio.sleep(0)

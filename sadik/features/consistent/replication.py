@@ -1,7 +1,11 @@
-"""Exact buckets: the owner of a partition runs a transaction on its own records, like a node without others.
+"""Transactions in strongly consistent buckets, as an implementation of ``Replication``.
 
-The owner commits at once. The replies wait until a majority has confirmed all that the run has seen and
-written. Records of other partitions are copies, which the majority of their owner has confirmed already.
+``features/transactions/interface.py`` documents the methods. A partition's leader runs a transaction on its
+local records, like a single-node cluster, and commits it immediately. The replies wait until a majority has
+confirmed everything that the transaction read and wrote.
+
+Records of other partitions are *foreign*. The transaction reads copies of them, which their leaders return
+only after a majority has confirmed them (``records.py``).
 """
 
 from __future__ import annotations
@@ -43,35 +47,36 @@ from sadik.node.instruments import CoordinatorInstruments
 from sadik.node.quorums.options import RequestOptions
 
 _CONCURRENT_MAX: Final = 32
-"""The most questions that are under way to owners."""
+"""The most requests in flight to leaders."""
 
 
 @dataclass(frozen=True, slots=True)
 class HomePartitionOptions(RequestOptions):
     """The options of a command that writes in one partition, and may read others.
 
-    The command gets confirmed copies of all other partitions. So it stores nothing that may yet be lost.
+    The command reads confirmed copies of all other partitions, even of those that this node leads. It
+    therefore stores nothing that depends on data that may still be lost.
     """
 
     partition: int = -1
 
 
 class ExactReplication(Feature):
-    """The ``Replication`` of exact buckets."""
+    """The ``Replication`` of strongly consistent buckets."""
 
     is_linearizable = True
 
     def __init__(
         self,
         exact: ExactService,
-        owners: ExactRecords,
+        records: ExactRecords,
         store: Store,
         local: LocalCollections,
         limits: LimitsConfig,
         instruments: CoordinatorInstruments,
     ) -> None:
         self._buckets = exact.buckets
-        self._owners = owners
+        self._owners = records
         self._store = store
         self._local = local
         self._limits = limits
@@ -95,14 +100,16 @@ class ExactReplication(Feature):
     def route(
         self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
     ) -> NodeId | None:
-        exact, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
-        if need == THIS_NODE or (need <= LIST_READER and _allows_stale_read(exact, partition, options)):
+        strong_bucket, partition = self._buckets[bucket.name], self._partition_of(bucket, key)
+        if need == THIS_NODE or (
+            need <= LIST_READER and _allows_stale_read(strong_bucket, partition, options)
+        ):
             return None
-        # The sender may not have known the owner.
-        place = exact.places(is_passed=is_sent)[partition]
-        if place is None:
-            raise no_owner(exact, partition)
-        return None if isinstance(place, Term) else place
+        # A node that forwarded the command may not have known the leader, so route it again.
+        route = strong_bucket.places(is_passed=is_sent)[partition]
+        if route is None:
+            raise no_owner(strong_bucket, partition)
+        return None if isinstance(route, Term) else route
 
     def _partition_of(self, bucket: Bucket, key: bytes) -> int:
         return self._buckets[bucket.name].hard_state.partition_of(digest_in_bucket(bucket, key))
@@ -118,8 +125,8 @@ class ExactReplication(Feature):
 
     def part_group(self, bucket: Bucket, key: bytes) -> Hashable:
         partition = self._partition_of(bucket, key)
-        place = self._buckets[bucket.name].places()[partition]
-        return partition if place is None else (place,)
+        route = self._buckets[bucket.name].places()[partition]
+        return partition if route is None else (route,)
 
     def is_one_part(self, bucket: Bucket) -> bool:
         return self._buckets[bucket.name].has_one_place()
@@ -128,14 +135,14 @@ class ExactReplication(Feature):
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
         if options.r == 1:
-            # A write must not decide by an old copy, even if its connection asks for fast reads.
+            # A write must not depend on a stale copy, even if its connection allows stale reads (R=1).
             options = replace(options, r=None)
         partition = self._partition_of(bucket, key)
-        if others is not None and all(self._partition_of(bucket, one) == partition for one in others):
+        if others is not None and all(self._partition_of(bucket, other) == partition for other in others):
             return options
         return HomePartitionOptions(**{**asdict(options), "partition": partition})
 
-    # Runs.
+    # Running transactions.
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
         prepare, limits = partial(self._prepare, self._buckets[bucket.name], options), self._limits
@@ -151,19 +158,19 @@ class ExactReplication(Feature):
         )
 
     def _prepare(
-        self, exact: ExactBucket, options: RequestOptions, transaction: Transaction, record: Record
+        self, strong_bucket: ExactBucket, options: RequestOptions, transaction: Transaction, record: Record
     ) -> None:
-        """Give a record the term of its partition, or make it a copy. Raises ``Misrouted``."""
+        """Attach a record to its partition's term, or mark it as a copy. Raises ``Misrouted``."""
         if record.owner is not None:
             record.dot_source, record.is_foreign = record.owner.dot_source, record.owner.is_foreign
         else:
-            partition = exact.hard_state.partition_of(record.digest)
-            place = exact.places()[partition]
+            partition = strong_bucket.hard_state.partition_of(record.digest)
+            route = strong_bucket.places()[partition]
             is_away = isinstance(options, HomePartitionOptions) and options.partition != partition
             is_copied = record.digest in transaction.copies.asked
-            record.dot_source = place if isinstance(place, Term) and not (is_away or is_copied) else COPIED
+            record.dot_source = route if isinstance(route, Term) and not (is_away or is_copied) else COPIED
             record.is_foreign = record.dot_source is COPIED and (
-                is_copied or not _allows_stale_read(exact, partition, options)
+                is_copied or not _allows_stale_read(strong_bucket, partition, options)
             )
         if record.is_foreign:
             _make_copy(transaction, record)
@@ -187,7 +194,7 @@ class ExactReplication(Feature):
         request = Mark(bucket.name, self._partition_of(bucket, key), 0, key)
         return repr((await self._owners.ask(request, self._owners.deadline_ns(options))).number)
 
-    # Copies.
+    # Copies of foreign records.
 
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
@@ -195,7 +202,7 @@ class ExactReplication(Feature):
         return []
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
-        """Do nothing, because the fingerprints of a follower prove nothing in an exact bucket."""
+        """Do nothing, because a follower's fingerprints prove nothing in a strongly consistent bucket."""
 
     def ask(
         self,
@@ -208,7 +215,7 @@ class ExactReplication(Feature):
         hard_state = self._buckets[transaction.bucket.name].hard_state
         by_partition: dict[int, dict[Record, None]] = {}
         for record in transaction.unasked:
-            # An element comes with its key, so that the two are one state.
+            # Fetch an element together with its key's record, so that both are from the same state.
             wanted = by_partition.setdefault(hard_state.partition_of(record.digest), {})
             wanted[record.owner or record] = wanted[record] = None
         copies = transaction.copies
@@ -235,13 +242,13 @@ class ExactReplication(Feature):
     async def _copy(
         self, copies: RemoteCopies, partition: int, records: dict[Record, None], deadline_ns: int
     ) -> None:
-        places: list[tuple[bytes, ...]] = [
-            (one.key, one.element) if one.element else (one.key,) for one in records
+        addresses: list[tuple[bytes, ...]] = [
+            (record.key, record.element) if record.element else (record.key,) for record in records
         ]
         try:
             async with self._room:
                 reply = await self._owners.ask(
-                    ReadSets(next(iter(records)).bucket, partition, 0, places), deadline_ns
+                    ReadSets(next(iter(records)).bucket, partition, 0, addresses), deadline_ns
                 )
         except SadikError as failure:
             copies.failed.update({record.digest: failure for record in records})
@@ -252,34 +259,38 @@ class ExactReplication(Feature):
             copies.facts[record.digest] = reply.number, exists
 
     async def _copy_collection(
-        self, copies: RemoteCopies, reference: CollectionRef, owner: Record, deadline_ns: int
+        self, copies: RemoteCopies, reference: CollectionRef, key_record: Record, deadline_ns: int
     ) -> None:
-        exact = self._buckets[owner.bucket]
+        strong_bucket = self._buckets[key_record.bucket]
         try:
-            if not owner.is_foreign:
+            if not key_record.is_foreign:
                 self._owners.doubt(
-                    owner.dot_source if isinstance(owner.dot_source, Term) else None,
-                    owner.bucket,
-                    owner.digest,
+                    key_record.dot_source if isinstance(key_record.dot_source, Term) else None,
+                    key_record.bucket,
+                    key_record.digest,
                 )
                 raise CorruptRecord("a record of this collection cannot be read")
             request = ReadCollection(
-                owner.bucket, exact.hard_state.partition_of(owner.digest), 0, owner.key, reference[1]
+                key_record.bucket,
+                strong_bucket.hard_state.partition_of(key_record.digest),
+                0,
+                key_record.key,
+                reference[1],
             )
             async with self._room:
                 reply = await self._owners.ask(request, deadline_ns)
         except SadikError as failure:
             copies.failed[reference] = failure
             return
-        collection = copies.collections[owner.digest] = kernel.CollectionIndex(
-            owner.name, reference[1], reply.number, amounts.add_up, self._store.buckets.hasher
+        collection = copies.collections[key_record.digest] = kernel.CollectionIndex(
+            key_record.name, reference[1], reply.number, amounts.add_up, self._store.buckets.hasher
         )
         collection.is_whole = True
         copies.compared.add(reference)
-        for place, name, stored in reply.items:
-            collection.put(place, name, stored)
-            copies.asked.add(place)
-            copies.sets[place] = stored
+        for digest, name, stored in reply.items:
+            collection.put(digest, name, stored)
+            copies.asked.add(digest)
+            copies.sets[digest] = stored
 
     # Commits.
 
@@ -314,18 +325,18 @@ class ExactReplication(Feature):
         for record in transaction.used if changes or options.r != 1 else ():
             if isinstance(record.dot_source, Term):
                 seen.setdefault(record.dot_source, []).append(record)
-        left, began_ns = len(seen) + 1, self._now_ns()
+        outstanding, began_ns = len(seen) + 1, self._now_ns()
 
         def count(records: list[Record], writes: int, error: Unavailable | None) -> None:
-            nonlocal left
+            nonlocal outstanding
             if records:
                 took_ns = self._now_ns() - began_ns
                 self._instruments.count_confirmed(error is None, took_ns, len(records) - writes, writes)
             if error is not None:
                 outcome.of_writes.update(by_key(records, outcome_of(error, wrote=True)))
                 outcome.of_reads.update(by_key(records, outcome_of(error, wrote=False)))
-            left -= 1
-            if not left:
+            outstanding -= 1
+            if not outstanding:
                 done(outcome)
 
         for term, records in seen.items():
@@ -340,25 +351,25 @@ class ExactReplication(Feature):
 
 
 def _partitions_of(term: Term, *records: list[Record]) -> list[int]:
-    return [term.hard_state.partition_of(record.digest) for some in records for record in some]
+    return [term.hard_state.partition_of(record.digest) for group in records for record in group]
 
 
-def _allows_stale_read(exact: ExactBucket, partition: int, options: RequestOptions) -> bool:
-    """Whether a request reads this replica's copy, which may be stale, without asking the owner."""
+def _allows_stale_read(strong_bucket: ExactBucket, partition: int, options: RequestOptions) -> bool:
+    """Whether a request may read this replica's possibly stale copy without asking the leader."""
     return (
         options.r == 1
-        and exact.me in exact.wanted[partition]
-        and exact.hard_state.conditions[partition] == SOUND
+        and strong_bucket.me in strong_bucket.wanted[partition]
+        and strong_bucket.hard_state.conditions[partition] == SOUND
     )
 
 
 def _make_copy(transaction: Transaction, record: Record) -> None:
-    """Give a record the set of its owner, or no set until the owner was asked."""
+    """Give a foreign record the version set fetched from its leader, or an empty one until then."""
     copies = transaction.copies
     record.is_current = record.digest in copies.asked
     record.begin_with(copies.sets.get(record.digest, b""))
     if record.owner is not None:
         record.now_ms = record.owner.now_ms
-    elif facts := copies.facts.get(record.digest):
-        record.now_ms, exists = facts
+    elif metadata := copies.facts.get(record.digest):
+        record.now_ms, exists = metadata
         transaction.trust(record, exists)

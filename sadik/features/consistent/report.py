@@ -1,4 +1,7 @@
-"""The state of exact buckets for explain, metrics and the overview. Nothing here changes that state."""
+"""Read-only reports on strongly consistent buckets, for explain, metrics and the overview.
+
+``voting.py`` defines ballots, positions and voters. Reported fields and roles call the leader the ``owner``.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +21,10 @@ class ReplicaState(NamedTuple):
     """One node's state of one partition.
 
     Attributes:
-        role: A candidate holds an election, or waits for a majority to follow.
-        promised: The replica takes no writes under a lower ballot.
+        role: "owner" is the leader. A candidate holds an election, or waits for a majority to follow.
+        promised: The replica accepts no writes under a lower ballot.
         condition: One of ``voting.CONDITIONS``.
-        is_voter: The replica's position names it as a voter, in its present incarnation.
+        is_voter: The replica's position lists it as a voter, in its current incarnation.
     """
 
     role: Role
@@ -32,10 +35,10 @@ class ReplicaState(NamedTuple):
 
 
 class PartitionOwnership(NamedTuple):
-    """The newest ballot of a partition that some replicas know, with its voters.
+    """The leadership of a partition: the newest ballot that the replicas report, with its voters.
 
     Attributes:
-        owner: The node of the ballot, if it runs requests. Otherwise empty.
+        owner: The ballot's node if it is serving requests as the leader, and otherwise empty.
     """
 
     owner: str
@@ -44,12 +47,13 @@ class PartitionOwnership(NamedTuple):
 
 
 class RoleSummary(NamedTuple):
-    """A summary of one node's roles in one exact bucket, for metrics and the overview.
+    """A summary of one node's roles in one strongly consistent bucket, for metrics and the overview.
 
     Attributes:
-        served: A bit for each partition whose owner this node is, or knows. The first byte has 0 to 7.
-        owned: The number of partitions whose requests run here.
-        ownerless: The number of partitions that this node should hold, and that are not served.
+        served: A bitmap of the partitions whose leader this node is or knows. The first byte holds partitions
+            0 to 7.
+        owned: The number of partitions that this node leads in an open term.
+        ownerless: The number of partitions that this node should hold, and for which it knows no leader.
         behind: The number of partitions that this node should hold, and in which it cannot confirm writes.
     """
 
@@ -78,45 +82,45 @@ def _is_voter(bucket: ExactBucket, partition: int) -> bool:
 
 
 def ownership_of(states: Mapping[str, ReplicaState]) -> PartitionOwnership:
-    """The ownership of a partition, by the states of the replicas that have answered."""
-    ballot, _, voters = max((one.position for one in states.values()), default=NOWHERE)
+    """Derive a partition's leadership from the states of the replicas that have replied."""
+    ballot, _, voters = max((state.position for state in states.values()), default=NOWHERE)
     if (own := states.get(ballot.node)) is not None:
-        has_owner = own.role == "owner"
+        has_leader = own.role == "owner"
     else:
-        # The asking node may be the only one that does not reach the owner.
-        has_owner = any(one.role == "follower" and one.promised == ballot for one in states.values())
-    return PartitionOwnership(ballot.node if has_owner else "", ballot, voters)
+        # Trust the followers, because this node may be the only one that cannot reach the leader.
+        has_leader = any(state.role == "follower" and state.promised == ballot for state in states.values())
+    return PartitionOwnership(ballot.node if has_leader else "", ballot, voters)
 
 
 def summarize_roles(bucket: ExactBucket) -> RoleSummary:
     """Summarize this node's roles in a bucket. Cost: 0.4 ms for 1024 partitions."""
-    served = owned = ownerless = behind = 0
+    served = owned = leaderless = behind = 0
     conditions = bucket.hard_state.conditions
     for partition, (known, guessed) in enumerate(
         zip(bucket.places(is_passed=True), bucket.places(), strict=True)
     ):
         is_wanted = bucket.me in bucket.wanted[partition]
-        # A replica has a guess only if another replica has told it of an owner.
+        # A replica has a guessed route only if another replica has reported a leader to it.
         is_served = known is not None or (is_wanted and guessed is not None)
         served |= is_served << partition
         owned += isinstance(known, Term)
         if is_wanted:
-            ownerless += not is_served
+            leaderless += not is_served
             behind += known is None or conditions[partition] != SOUND or not _is_voter(bucket, partition)
     bits = served.to_bytes(-(-len(conditions) // 8), "little")
-    return RoleSummary(bucket.name, bits, owned, ownerless, behind)
+    return RoleSummary(bucket.name, bits, owned, leaderless, behind)
 
 
 def losses_of(buckets: Iterable[ExactBucket]) -> list[SalvagedPartitions]:
     return [loss for bucket in buckets for loss in bucket.hard_state.recent_losses()]
 
 
-def without_majority(standings: Iterable[RoleSummary], partitions: int) -> dict[bytes, list[int]]:
-    """By bucket, the partitions for which no reporting node knows an owner."""
+def without_majority(summaries: Iterable[RoleSummary], partitions: int) -> dict[bytes, list[int]]:
+    """Return, by bucket, the partitions for which no reporting node knows a leader."""
     served: dict[bytes, int] = {}
-    for one in standings:
-        served[one.bucket] = served.get(one.bucket, 0) | int.from_bytes(one.served, "little")
+    for summary in summaries:
+        served[summary.bucket] = served.get(summary.bucket, 0) | int.from_bytes(summary.served, "little")
     return {
-        name: [one for one in range(partitions) if not bits >> one & 1]
+        name: [partition for partition in range(partitions) if not bits >> partition & 1]
         for name, bits in sorted(served.items())
     }

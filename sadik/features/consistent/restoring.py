@@ -1,11 +1,12 @@
-"""The owner's part of a restore: it writes the keys of a backup that its partition lacks.
+"""The leader's part of a restore: it writes the keys of a backup that its partition lacks.
 
-A key that exists stays as it is. Stamps cannot tell which value is newer, because the stamps of an exact
-bucket may be ahead of any clock. The restored records keep their stamps, and the term goes on above them.
+``records.py`` calls ``restore`` for each ``Restore`` request. An existing key is left unchanged. Timestamps
+cannot tell which value is newer, because those of a strongly consistent bucket may be ahead of any clock. The
+restored records keep their timestamps, and the term continues above them.
 
-A large collection comes in *pieces*, one after the other. Each piece has the record of the key, which is
-marked as unfinished in all pieces but the last. Only an unfinished collection takes further elements. So a
-restore can go on after an interruption, and it adds nothing to a collection that was whole.
+A large collection arrives as a sequence of *pieces*. Each piece includes the key's record, which is marked as
+unfinished in all pieces but the last. Only an unfinished collection accepts further elements. A restore can
+therefore resume after an interruption, and it adds nothing to a collection that was complete.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from sadik.node.data.records import Record
 from sadik.node.ranges import range_of
 
 _UNFINISHED: Final = 2
-"""The actor whose entry marks a collection as unfinished. An entry outlasts the writes of clients."""
+"""The actor whose vector clock entry marks a collection as unfinished. It survives client writes."""
 _STAMP_MAX: Final = 1 << 63
-"""The bound of a restored stamp. It leaves room for the stamps of later writes."""
+"""The upper bound of a restored timestamp, which leaves headroom for those of later writes."""
 _ENTRY_RECORDS: Final = 128
-"""The owner lets other requests run after this many records."""
+"""The leader yields to other requests after this many records."""
 _PAGE_RECORDS: Final = 1024
 _PAGE_BYTES: Final = 1 << 20
 
@@ -44,7 +45,7 @@ class Piece(NamedTuple):
 
 
 def marked(stored: bytes, *, is_unfinished: bool) -> bytes:
-    """The version set of a collection's key, with the mark or without it."""
+    """Return the version set of a collection's key with the unfinished mark set or cleared."""
     entries, values = versions.decode(stored)
     others = [entry for entry in entries if entry[0] != _UNFINISHED]
     return versions.encode(sorted([*others, (_UNFINISHED, 1)]) if is_unfinished else others, values)
@@ -55,10 +56,10 @@ def _is_unfinished(stored: bytes) -> bool:
 
 
 def pieces_of(items: Iterable[Item]) -> list[Piece]:
-    """The records of a packet by key. Each element must come after its key.
+    """Group the records of a packet by key. Each element must come after its key.
 
     Raises:
-        InvalidRequest: No exact bucket can have held these records.
+        InvalidRequest: The records cannot have come from a strongly consistent bucket.
     """
     pieces: list[Piece] = []
     seen: set[bytes] = set()
@@ -77,7 +78,7 @@ def pieces_of(items: Iterable[Item]) -> list[Piece]:
 
 
 def _flaw(name: bytes, stored: bytes) -> str:
-    """The reason why an exact bucket cannot take a version set; empty if it can."""
+    """Return why a strongly consistent bucket cannot accept a version set, or ``""`` if it can."""
     try:
         values = versions.decode(stored)[1]
     except CorruptRecord as error:
@@ -93,13 +94,13 @@ def _flaw(name: bytes, stored: bytes) -> str:
 
 
 async def restore(term: Term, pieces: Sequence[Piece], read: Callable[[bytes], Record]) -> int:
-    """Write the pieces as entries. Returns the number of keys that stay with another value.
+    """Write the pieces as entries. Returns the number of keys that keep a different value.
 
     Args:
-        read: Gives the owner's record of a key, after the owner has deleted it if it has expired.
+        read: Returns the leader's record of a key, after deleting the key if it has expired.
     Raises:
-        Misrouted: The term has ended. The next owner can take the same pieces.
-        StorageError: The engine refuses.
+        Misrouted: The term has ended. The same pieces can be sent to the next leader.
+        StorageError: The engine rejected a write.
     """
     start = len(term.hard_state.bucket.prefix) + 2
     waiting: list[Item] = []
@@ -128,7 +129,7 @@ def _write(term: Term, items: Sequence[Item]) -> None:
 
 
 async def _flush(term: Term, waiting: list[Item]) -> None:
-    """Write the waiting records before any other request can change their keys, and then let others run."""
+    """Write the buffered records before another request can change their keys, and then yield."""
     _write(term, waiting)
     waiting.clear()
     await asyncio.sleep(0)
@@ -146,22 +147,22 @@ def _continues_collection(record: Record, piece: Piece) -> bool:
 
 
 def _creation(stored: bytes) -> set[bytes]:
-    """The stamp at which a collection began, with its kind (``typed``)."""
+    """Return a collection's identity: its creation timestamp and kind, as encoded by ``typed``."""
     return {value.payload[8:] for value in versions.decode(stored)[1] if value.kind == typed.HEAD}
 
 
 def _lacking(term: Term, record: Record, piece: Piece) -> list[Item]:
-    """The records by which a piece continues its collection."""
-    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
-    items = [item for item, stored in zip(piece.elements, found, strict=True) if stored == b""]
+    """Return the records that a piece adds to its unfinished collection."""
+    local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
+    items = [item for item, stored in zip(piece.elements, local_sets, strict=True) if stored == b""]
     if not _is_unfinished(piece.key[2]):
         items.append((record.digest, record.name, marked(record.stored, is_unfinished=False)))
     return items
 
 
 def _differing(term: Term, piece: Piece) -> Iterable[bool]:
-    found = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
-    return (stored != item[2] for item, stored in zip(piece.elements, found, strict=True))
+    local_sets = term.hard_state.store.sets([digest for digest, _, _ in piece.elements])
+    return (stored != item[2] for item, stored in zip(piece.elements, local_sets, strict=True))
 
 
 def _remove_remains(term: Term, record: Record, piece: Piece) -> bool:
@@ -176,7 +177,7 @@ def _remove_remains(term: Term, record: Record, piece: Piece) -> bool:
     after, last = range_of(record.digest)
     gone: list[bytes] = []
     while not gone and (page := engine.scan(after, last, _PAGE_RECORDS, _PAGE_BYTES, space)):
-        gone = [one.digest for one in page if one.value is None or one.name.startswith(record.name)]
+        gone = [entry.digest for entry in page if entry.value is None or entry.name.startswith(record.name)]
         after = page[-1].digest
     if not gone and not record.stored:
         return False

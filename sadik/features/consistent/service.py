@@ -1,4 +1,9 @@
-"""All exact buckets of one node."""
+"""The service that runs all strongly consistent buckets of one node.
+
+It opens and closes an ``ExactBucket`` as bucket properties change, and passes on the node's events and
+messages. It also limits concurrent elections, and gives the replicas a new incarnation (``voting.Voter``)
+when the disk may have lost data.
+"""
 
 from __future__ import annotations
 
@@ -29,25 +34,25 @@ from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService
 
 BUCKETS_MAX: Final = 64
-"""The most exact buckets. Each has its own elections, and tables of all partitions in memory."""
+"""The most strongly consistent buckets. Each has its own elections and per-partition tables in memory."""
 _CURRENT_MS: Final = 500
 _ELECTIONS_MAX: Final = 4
 """The most elections that a node holds at once. More would make links and answers time out."""
 
 
 class ExactService(Feature):
-    """Opens each exact bucket, and gives it its messages, views and ticks.
+    """Opens each strongly consistent bucket, and dispatches messages, views and ticks to it.
 
     Args:
         on_places: Called when a partition may have another leader.
-        has_lost: The operator has said that the disk may lack data.
+        has_lost: The operator has declared that the disk may lack data.
         always_syncs: See ``HardState``.
 
     Raises:
-        StorageError: The disk does not take the note of that loss.
+        StorageError: The new incarnations that record such a loss cannot be persisted.
 
     Attributes:
-        buckets: The exact buckets by name.
+        buckets: The strongly consistent buckets by name.
     """
 
     def __init__(
@@ -92,18 +97,18 @@ class ExactService(Feature):
             sync.sync_now()
 
     def on_bucket(self, name: bytes) -> None:
-        """The properties of a bucket have changed."""
-        found = self._store.buckets.get(name)
-        if name in self.buckets and self._spaces[name] != found.space:
+        """Open, close or update a bucket whose properties have changed."""
+        current = self._store.buckets.get(name)
+        if name in self.buckets and self._spaces[name] != current.space:
             self._close(name)
-        if found.staged.space > found.space and not found.staged.stamp:
-            self._remove_hard_state(found.staged.space)
-        if not found.properties.consistent:
+        if current.staged.space > current.space and not current.staged.stamp:
+            self._remove_hard_state(current.staged.space)
+        if not current.properties.consistent:
             return
         if name not in self.buckets:
-            self._spaces[name] = found.space
+            self._spaces[name] = current.space
             self.buckets[name] = ExactBucket(
-                self._hard_state_of(found),
+                self._hard_state_of(current),
                 self._me,
                 sessions=self._sessions,
                 clock=self._store.clock,
@@ -116,11 +121,11 @@ class ExactService(Feature):
                 counts=self.counts,
             )
             self.buckets[name].degraded = self._degraded
-            if self._is_running and found.conversion and found.stops_writes:
-                self.buckets[name].hard_state.unaware = {*found.conversion.absent} & self._members.absent()
+            if self._is_running and current.conversion and current.stops_writes:
+                self.buckets[name].hard_state.unaware = {*current.conversion.absent} & self._members.absent()
             self._store.observer.clear()
         self.buckets[name].on_view(self._view)
-        if found.conversion is not None:
+        if current.conversion is not None:
             # Clients may be waiting for the first election.
             self._tick_soon()
 
@@ -131,17 +136,17 @@ class ExactService(Feature):
         )
 
     def _close(self, name: bytes) -> None:
-        """Close an exact bucket whose space was retired, and delete its hard state."""
+        """Close a bucket whose storage space was retired, and delete its hard state."""
         self.buckets.pop(name).stop()
         self._store.observer.clear()
         self._remove_hard_state(self._spaces.pop(name))
 
     def _remove_hard_state(self, space: int) -> None:
         engine, hard_state = self._store.engine, b"exact:%d" % space
-        names = [one for one, _ in engine.system_items() if (one + b":").startswith(hard_state + b":")]
+        names = [name for name, _ in engine.system_items() if (name + b":").startswith(hard_state + b":")]
         with suppress(StorageError):
-            for one in names:
-                engine.system_put(one, b"")
+            for name in names:
+                engine.system_put(name, b"")
 
     def on_view(self, view: View) -> None:
         self._view = view
@@ -149,7 +154,7 @@ class ExactService(Feature):
             bucket.on_view(view)
 
     def on_health(self, degraded: Collection[NodeId], suspected: Collection[NodeId]) -> None:
-        """Note the nodes that should own no partition. Those just ``suspected`` lose theirs at once."""
+        """Record the nodes that should not lead. Newly ``suspected`` nodes lose their leadership at once."""
         if degraded == self._degraded and not suspected:
             return
         self._degraded = degraded
@@ -179,7 +184,7 @@ class ExactService(Feature):
         if self._sessions.unsent:
             self._sessions.on_tick()
         if self.buckets and not self._is_in_doubt():
-            for bucket in [one for one in self.buckets.values() if one.due_ns <= now_ns]:
+            for bucket in [candidate for candidate in self.buckets.values() if candidate.due_ns <= now_ns]:
                 bucket.on_tick(now_ns)
 
     def _on_link(self, node: NodeId) -> None:
@@ -188,12 +193,17 @@ class ExactService(Feature):
             bucket.on_link(node)
 
     def _may_elect(self) -> bool:
-        """Whether another election may begin. Those that copy records do not count, as they take long."""
-        voting = [one for bucket in self.buckets.values() for one in bucket.elections if not one.is_copying]
+        """Whether another election may begin. Those in their long state transfer do not count."""
+        voting = [
+            election
+            for bucket in self.buckets.values()
+            for election in bucket.elections
+            if not election.is_copying
+        ]
         return len(voting) < _ELECTIONS_MAX
 
     def resign(self) -> None:
-        """Leave all partitions to other owners, because the node is about to stop. It goes on voting."""
+        """Hand all partitions to other leaders before shutdown. The node continues to vote."""
         for bucket in self.buckets.values():
             bucket.resign()
 
@@ -211,28 +221,29 @@ class ExactService(Feature):
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def lacks(self) -> str:
-        """The reason why a move must wait for this node's exact partitions, or ``""``."""
+        """Return why rebalancing must wait for this node's strongly consistent partitions, or ``""``."""
         for name, bucket in self.buckets.items():
             if (partition := bucket.lacks()) is not None:
-                shown = name.decode(errors="replace")
-                return f"partition {partition} of bucket {shown} has not reached its new replicas"
+                bucket_name = name.decode(errors="replace")
+                return f"partition {partition} of bucket {bucket_name} has not reached its new replicas"
         return ""
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:
-        """``expiry.collect`` for those records that belong to open terms. Raises ``StorageError``."""
+        """Run ``expiry.collect`` on the records that belong to open terms. Raises ``StorageError``."""
         by_term: dict[Term, list[Entry]] = {}
         for entry in entries:
             bucket = self.buckets[entry.name[1 : 1 + entry.name[0]]]
-            if isinstance(place := bucket.places()[bucket.hard_state.partition_of(entry.digest)], Term):
-                by_term.setdefault(place, []).append(entry)
-        return sum(expiry.collect(term, some, now_ms) for term, some in by_term.items())
+            if isinstance(route := bucket.places()[bucket.hard_state.partition_of(entry.digest)], Term):
+                by_term.setdefault(route, []).append(entry)
+        return sum(expiry.collect(term, records, now_ms) for term, records in by_term.items())
 
     # Conversions.
 
     def prepare(self, staged: Bucket, *, incarnation: int, stamp: int) -> None:
-        """Make the replicas of a staged copy the voters of its first position. Raises ``StorageError``.
+        """Store the initial hard state of a bucket that is being converted to strong consistency.
 
-        All replicas have the same records, so the first election copies none.
+        The replicas of the staged copy become the voters of its first position. They all have the same
+        records, so the first election copies none. Raises ``StorageError``.
         """
         hard_state, view = self._hard_state_of(staged), self._view
         hard_state.incarnation, ballot = incarnation, Ballot(0, NodeId(""), incarnation)
@@ -250,38 +261,41 @@ class ExactService(Feature):
         hard_state.save()
 
     async def wait_until_current(self, name: bytes, partitions: list[int]) -> bool:
-        """Wait a moment until this replica has all writes that were confirmed before the call."""
+        """Wait briefly until this replica has all writes confirmed before the call. False on timeout."""
         bucket, me = self.buckets[name], self._me
-        answers: Answers = {one: {} for one in partitions}
-        others = {node for one in partitions for node in bucket.wanted[one]} - {me}
+        answers: Answers = {partition: {} for partition in partitions}
+        others = {node for partition in partitions for node in bucket.wanted[partition]} - {me}
         await poll_replicas(bucket, answers, dict.fromkeys(others, partitions), None, lambda: False)
 
         def is_current() -> bool:
             copies = zip(partitions, bucket.copies_of(partitions), strict=True)
-            return all(source_of(answers[one] | {me: own}, me) == me for one, own in copies)
+            return all(source_of(answers[partition] | {me: own}, me) == me for partition, own in copies)
 
         return await until(is_current, _CURRENT_MS + bucket.limits.extra_ms(2))
 
     def is_sound(self, name: bytes, partitions: Sequence[int]) -> bool:
-        return all(self.buckets[name].hard_state.conditions[one] == SOUND for one in partitions)
+        return all(self.buckets[name].hard_state.conditions[partition] == SOUND for partition in partitions)
 
-    # A disk that has lost something.
+    # Data loss on the local disk.
 
     def on_unreadable(self, digest: bytes) -> None:
-        """Doubt the partition of a record that cannot be read, in the buckets that it may belong to."""
+        """Mark an unreadable record's partition as ``DOUBTED`` in each bucket that it may belong to."""
         for entry in self._store.engine.entries(digest) if self.buckets else ():
             for bucket in self.buckets.values():
                 if entry.value is None and (not entry.space or bucket.hard_state.bucket.has(entry.space)):
                     bucket.doubt(bucket.hard_state.partition_of(digest))
 
     def on_old_disk(self, *, is_backup: bool) -> None:
-        """Give up the old votes, because the disk is an old copy. Raises ``StorageError``."""
+        """Become a new voter everywhere, because the disk is an old copy. Raises ``StorageError``."""
         self._renew_incarnations()
         for bucket in self.buckets.values():
             bucket.hard_state.save()
 
     def _is_in_doubt(self) -> bool:
-        """Whether any record may be lost. The node takes no part until the loss is accepted."""
+        """Whether the engine may have lost any record. If so, renew and persist the incarnations.
+
+        The node takes no part in the protocol until the engine has accepted the loss.
+        """
         in_doubt = self._store.engine.in_doubt
         if in_doubt and not self._was_in_doubt:
             self._renew_incarnations()
@@ -296,8 +310,8 @@ class ExactService(Feature):
     def _renew_incarnations(self) -> None:
         for bucket in self.buckets.values():
             bucket.renew_incarnation()
-        for name, one in self._store.buckets.converted.items():
-            if one.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_exact:
+        for name, converted in self._store.buckets.converted.items():
+            if converted.staged.is_prepared and (staged := self._store.buckets.staged_form(name)).is_exact:
                 hard_state = self._hard_state_of(staged)
                 hard_state.renew_incarnation()
                 with suppress(StorageError):

@@ -1,4 +1,9 @@
-"""Sends the messages of exact buckets, and hands each message that comes to the handler of its session."""
+"""Sessions, which match the messages of strongly consistent buckets to their handlers.
+
+A *session* is the exchange of messages with one node under one request id (``messages.py``). Either side
+closes it with ``End``. If the link breaks, or a message cannot be decoded or handled, the handler gets a
+locally generated ``End``.
+"""
 
 from __future__ import annotations
 
@@ -30,12 +35,12 @@ class ReplicaSession:
         self._sessions = sessions
 
     def send(self, message: Message | bytes) -> bool:
-        """Send a message, perhaps an encoded one. Returns False if the link does not take it."""
+        """Send a message, which may already be encoded. Returns False if the link rejects it."""
         payload = message if isinstance(message, bytes) else encode(message)
         return self._sessions.peers.send(self.node, _KIND, self.number, (payload,))
 
     def listen(self, handler: Handler) -> ReplicaSession:
-        """Give each message to a handler. The last one is ``End``, unless this side ends the session."""
+        """Pass each message to a handler. The last one is ``End``, unless this side ends the session."""
         self._sessions.open[self.node, self.number] = handler
         return self
 
@@ -44,7 +49,7 @@ class ReplicaSession:
         self._sessions.open.pop((self.node, self.number), None)
 
     def end(self, reason: str, *, is_outbid: bool = False) -> None:
-        """Take no more messages, and tell the other side as soon as the link has room."""
+        """Stop receiving, and send ``End``. If the link's queue is full, it is retried on each tick."""
         self.forget()
         if not self.send(end := End(reason, is_outbid)) and self._sessions.peers.is_up(self.node):
             self._sessions.unsent.append((self, end))
@@ -57,8 +62,8 @@ class ReplicaSessions:
         on_new: Gets the first message of a session that another node begins.
 
     Attributes:
-        unsent: The ends of sessions for which a link has had no room. A follower would wait for them for
-            ever.
+        unsent: The ``End`` messages that a full link queue has rejected. They are retried, because a follower
+            would otherwise wait forever.
     """
 
     def __init__(self, peers: Peers, on_new: Callable[[ReplicaSession, Message], None]) -> None:

@@ -1,11 +1,18 @@
-"""The owner's side of a term: one ballot for some partitions that have the same replicas.
+"""The leader's side of replication. A *term* is one ballot over partitions with the same replicas.
 
-The owner runs requests on its own records, like a node without others. It stores each write at once, and
-sends it to its followers in the next *round*. An answer waits until a majority has confirmed a round that
-began after the request ran. So nobody hears of a write that may be lost, and no deposed owner answers a read.
+The leader runs requests on its local records, like a single-node cluster. It stores each write immediately as
+an *entry*, and sends it to its followers in the next ``Round``. Followers are invited with ``Join``, and
+acknowledge with ``Confirm`` (``following.py``).
 
-A follower counts only once it has the records of all partitions of the term. If the majority needs a follower
-whose copy is long, the owner *divides* the term. So only the partitions that the follower lacks wait.
+Invariant: a reply waits until a majority has confirmed a round that began after the request ran. So no client
+sees a write that may be lost, and a deposed leader cannot answer a read.
+
+States: a term is *open*, and runs requests, while a majority follows with all records. A *retiring* term
+takes no new requests, and waits for its last round. A *closed* term has ended.
+
+A follower counts only once it has the records of all partitions of the term. If the majority depends on a
+follower with a long state transfer, the leader *divides* the term, so that only the partitions that the
+follower lacks have to wait.
 """
 
 from __future__ import annotations
@@ -52,16 +59,16 @@ Confirmed = Callable[[Unavailable | None], None]
 The text of an error does not say whether a write was applied.
 """
 Used = Callable[[], Iterable[int]]
-"""Gives the partitions that a request has used. Only the division of a term asks."""
+"""Returns the partitions that a request has used. It is called only when a term is divided."""
 
 OWNER_CHANGED: Final = "the owner of the exact partition has just changed; nothing was done"
-"""The refusal of a request whose term has ended."""
+"""The error message for a request whose term has ended."""
 NO_MAJORITY_NS: Final = 2_000_000_000
-"""An owner gives up after this long without a majority of followers."""
+"""A leader steps down after this long without a majority of followers."""
 _INVITE_NS: Final = 250_000_000
 """The time before a follower that has left is invited again."""
 _QUICK_NS: Final = 3_000_000
-"""Requests wait for the round before theirs only if the last one has taken less time than this."""
+"""New requests wait for the round in flight only if the last measured round was faster than this."""
 _EXPIRED_MAX: Final = 4096
 """The most expired fields that one entry removes."""
 _ROUND_BYTES: Final = 1 << 20
@@ -92,16 +99,18 @@ class TermHost(Protocol):
 
 @dataclass(slots=True)
 class Follower:
-    """A replica as the owner knows it. The owner has such a record of itself, too.
+    """The leader's view of one replica (Raft's progress). The leader also keeps one for itself.
 
     Attributes:
         session: None while the replica does not follow.
         incarnation: 0 until the replica has answered.
         is_whole: The replica follows, and has all records.
-        is_full: Its memory is full, as of its last answer.
-        left: The partitions that the replica still copies, as of its last question.
-        answered, confirmed: The last round that the replica has answered, and the last one that counts.
-        silent_ns: The time since which an answer is due; 0 if none is.
+        is_full: The replica is at its memory limit, as of its last acknowledgement.
+        left: The partitions that the replica still has to copy, as of its last ``Compare``.
+        answered: The last round that the replica has acknowledged.
+        confirmed: The last round that it acknowledged with all records. Only this counts for a majority.
+        silent_ns: The time since which an acknowledgement has been outstanding; 0 if none is.
+        invite_ns: The replica is not invited again before this time.
     """
 
     session: ReplicaSession | None = None
@@ -123,16 +132,16 @@ class _RoundWaiter(NamedTuple):
 
 
 class Term(DotSource):
-    """The owner's state for some partitions under one ballot. It also mints their stamps.
+    """The leader's state for some partitions under one ballot. It also issues their timestamps.
 
     Args:
-        bases: The position from which each partition goes on.
+        bases: The position from which each partition continues.
         position: The first position of the term.
         is_salvaged: The copy may lack records, because a majority has lost data.
-        patience: The pages that followers may copy before a term that is not open is divided.
+        patience: The number of pages that followers may copy before a term that is not open is divided.
 
     Attributes:
-        wanted: The replicas by the layout. The first one should be the owner.
+        wanted: The replicas according to the layout, with the preferred leader first.
         is_open: Requests may run, because a majority follows.
         is_idle: The term needs no ticks until something wakes it.
     """
@@ -166,7 +175,7 @@ class Term(DotSource):
         self._confirmed = self._flushed = 0
         self._entries: list[Entry] = []
         self._is_due = self._is_quick = False
-        # The next time to look at the voters, and for a better owner.
+        # When to check next whether the voters must change, or a better leader is available.
         self._review_ns = 0
         # The round whose time is being measured, and when it was sent.
         self._timed_round = self._timed_ns = 0
@@ -184,18 +193,18 @@ class Term(DotSource):
     # Requests.
 
     def stamp_above(self, stamp: int) -> int:
-        """A stamp above all that the partitions ever had, whatever the wall clock says."""
+        """Issue a timestamp above ``stamp`` and all that the partitions ever had, whatever the clock says."""
         self._minted = max(self._minted + 1, stamp + 1, stamp_at(self._host.clock.wall_ms()))
         return self._minted
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
-        """Remove the expired fields of a hash by entries, so that no later owner shows them again."""
-        while found := collection.expired(now_ms, _EXPIRED_MAX):
-            fields = [digest[:KEY_DIGEST_BYTES] + low for low, _ in found]
+        """Remove a hash's expired fields through replicated entries, so that no later leader shows them."""
+        while expired := collection.expired(now_ms, _EXPIRED_MAX):
+            fields = [digest[:KEY_DIGEST_BYTES] + low for low, _ in expired]
             self.write(None, b"", fields)
-            # The hash may have left the node's index.
-            for place in fields:
-                collection.remove(place)
+            # The hash may have left the collection cache, in which case the write did not update it.
+            for field in fields:
+                collection.remove(field)
 
     def write(
         self,
@@ -206,11 +215,11 @@ class Term(DotSource):
         stamp: int = 0,
         voters: Voters | None = None,
     ) -> None:
-        """Store one entry here, and have it sent in the next round.
+        """Store one entry locally, and queue it for the next round.
 
         Args:
             batch, packet: The same version sets, for the engine and for the followers.
-            stamp: The greatest stamp in the sets, unless this term has minted it.
+            stamp: The greatest timestamp in the sets. It may be omitted if this term issued it.
         Raises:
             StorageError: Nothing was stored.
         """
@@ -222,7 +231,7 @@ class Term(DotSource):
         self._flush_soon()
 
     def confirm(self, done: Confirmed, deadline_ns: int, used: Used | None = None) -> None:
-        """Call ``done`` once a majority has all entries so far, and has followed this owner until now."""
+        """Call ``done`` once a majority has stored all entries so far, and still follows this leader."""
         if self.is_closed:
             done(self._quorum_error("the owner has changed"))
             return
@@ -239,8 +248,8 @@ class Term(DotSource):
         """Send the next round now, if anything waits for it."""
         if not self._is_due or self.is_closed:
             return
-        # A round costs more than an operation does, so requests gather while a quick round is under way.
-        # They also gather during the own sync, because no disk would take them before its end.
+        # Group commit: a round costs more than an operation, so requests accumulate while a quick round is in
+        # flight. They also accumulate during the local fsync, as no disk would take them before it ends.
         is_syncing = max(self._own.confirmed, self._confirmed) < self._flushed
         if (self._confirmed >= self._timed_round or not self._is_quick) and not is_syncing:
             self._is_due = False
@@ -268,7 +277,7 @@ class Term(DotSource):
                 has_invited = True
                 if self._entries:
                     self._send_round()
-                bases = [self._bases[one] for one in self.partitions]
+                bases = [self._bases[partition] for partition in self.partitions]
                 changed = self.hard_state.changed[self.partitions].tolist()
                 origins = list(map(Origin, self.partitions, bases, changed))
                 follower.session = sessions.begin(node, partial(self._on_message, follower))
@@ -308,7 +317,7 @@ class Term(DotSource):
 
     def _compare(self, follower: Follower, message: Compare) -> None:
         if self._entries:
-            # The follower must have all entries that the page shows.
+            # The follower must get all entries that the page reflects before it gets the page.
             self._send_round()
         follower.left = message.left
         self._pages = 0 if self.is_open else self._pages + 1
@@ -316,11 +325,11 @@ class Term(DotSource):
             self._divide(groups)
             return
         try:
-            found = differences(self.hard_state, message.ranges, skips_unreadable=self.is_salvaged)
+            ranges = differences(self.hard_state, message.ranges, skips_unreadable=self.is_salvaged)
         except UnreadableSource as error:
             self._host.doubt(error.partition)
             return
-        if follower.session is not None and not follower.session.send(Differences(found)):
+        if follower.session is not None and not follower.session.send(Differences(ranges)):
             self._drop(follower, "the queue to the follower is full")
 
     def _groups(self) -> list[list[int]]:
@@ -329,26 +338,30 @@ class Term(DotSource):
         The result is empty if no division would help.
         """
         agreed, lacking = self._up_to_date_voters(), dict[int, None]()
-        copying = [(node, one) for node, one in self._followers.items() if one.left]
+        copying = [(node, follower) for node, follower in self._followers.items() if follower.left]
         for node, follower in sorted(copying, key=lambda pair: len(pair[1].left)):
             agreed.append(Voter(node, follower.incarnation))
             lacking |= dict.fromkeys(follower.left)
             if is_majority(self.cursor.voters, agreed):
-                late = [one for one in lacking if one in self._bases]
-                groups = [[one for one in self.partitions if one not in lacking], late[:1], late[1:]]
+                late = [partition for partition in lacking if partition in self._bases]
+                groups = [
+                    [partition for partition in self.partitions if partition not in lacking],
+                    late[:1],
+                    late[1:],
+                ]
                 groups = [group for group in groups if group]
                 return groups if len(groups) > 1 else []
         return []
 
     def _divide(self, groups: list[list[int]]) -> None:
-        """Go on as several terms. They have the same ballot, so they need no election."""
+        """Replace this term with one term per group. They keep the ballot, so no election is needed."""
         waiters, self._waiters = self._waiters, deque()
         position = self.cursor.position._replace(stamp=self.stamp_above(0))
         self.close("the owner divides its term")
         parts = [
             Term(
                 self._host,
-                {one: self._bases[one] for one in group},
+                {partition: self._bases[partition] for partition in group},
                 position,
                 self.wanted,
                 is_salvaged=self.is_salvaged,
@@ -374,8 +387,10 @@ class Term(DotSource):
     def _update_open(self) -> None:
         self._review_ns = 0
         is_open = not self.is_retiring and is_majority(self.cursor.voters, self._up_to_date_voters())
-        roomy = [voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full]
-        if is_open and not is_majority(self.cursor.voters, roomy):
+        with_capacity = [
+            voter for voter in self._up_to_date_voters() if not self._followers[voter.node].is_full
+        ]
+        if is_open and not is_majority(self.cursor.voters, with_capacity):
             self.hard_state.store.memory.full_terms.add(self)
         else:
             self.hard_state.store.memory.full_terms.discard(self)
@@ -384,7 +399,7 @@ class Term(DotSource):
             self._host.on_change(self.partitions)
 
     def _count(self, follower: Follower, number: int) -> None:
-        """A replica has stored a round. Answer the requests that a majority has confirmed now."""
+        """Record that a replica has stored a round, and release the requests that now have a majority."""
         follower.confirmed = max(follower.confirmed, number)
         if number <= self._confirmed or self.is_closed:
             return
@@ -411,9 +426,9 @@ class Term(DotSource):
     def _quorum_error(self, why: str) -> QuorumMissed:
         voters = self.cursor.voters[-1]
         reasons = tuple(
-            (str(node), "it has not confirmed" if one.is_whole else "it does not follow")
+            (str(node), "it has not confirmed" if follower.is_whole else "it does not follow")
             for node, _ in voters
-            if (one := self._followers[node]).confirmed < self._round
+            if (follower := self._followers[node]).confirmed < self._round
         )
         return QuorumMissed(
             f"no majority of the exact partition has confirmed, {why}",
@@ -422,7 +437,7 @@ class Term(DotSource):
             reasons=reasons,
         )
 
-    # Time.
+    # Ticks.
 
     def wake(self) -> None:
         if self.is_idle:
@@ -430,12 +445,12 @@ class Term(DotSource):
             self._host.due_ns = 0
 
     def on_news(self) -> None:
-        """A link, the layout or the health of a node has changed."""
+        """Schedule a review, because a link, the layout or a node's health has changed."""
         self._review_ns = 0
         self.wake()
 
     def on_tick(self, now_ns: int, degraded: Collection[NodeId]) -> None:
-        """End overdue waits, look after the followers, and move the voters towards the wanted replicas."""
+        """Time out requests, drop silent followers, and move the voters towards the wanted replicas."""
         if overdue := [waiter for waiter in self._waiters if waiter.deadline_ns <= now_ns]:
             self._waiters = deque(waiter for waiter in self._waiters if waiter.deadline_ns > now_ns)
             error = self._quorum_error("the time is over")
@@ -458,19 +473,26 @@ class Term(DotSource):
                 self._review(now_ns, degraded)
             if self._review_ns == NEVER_NS and not (self._waiters or self._is_due):
                 self.is_idle = self.is_complete() and all(
-                    one.answered == self._round for one in self._followers.values() if one.session is not None
+                    follower.answered == self._round
+                    for follower in self._followers.values()
+                    if follower.session is not None
                 )
 
     def _will_open(self) -> bool:
         """Whether a majority has all records, or is copying them."""
         followers = self._followers.items()
-        copying = [Voter(node, one.incarnation) for node, one in followers if one.session and one.answered]
+        copying = [
+            Voter(node, follower.incarnation)
+            for node, follower in followers
+            if follower.session and follower.answered
+        ]
         return is_majority(self.cursor.voters, [*self._up_to_date_voters(), *copying])
 
     def _review(self, now_ns: int, degraded: Collection[NodeId]) -> None:
-        """Change the voters, and leave the term to a better owner.
+        """Change the voters if necessary, and hand the partitions to a better leader if there is one.
 
-        A new term stays. So the partitions work most of the time if the first replica loses its elections.
+        A young term is not handed over, so that the partitions stay available most of the time even if the
+        preferred replica keeps losing its elections.
         """
         has_changed = self._change_voters()
         old_ns = self._begun_ns + NO_MAJORITY_NS + 2 * self._host.limits.extra_ns()
@@ -482,34 +504,40 @@ class Term(DotSource):
             self._review_ns = 0 if has_changed else NEVER_NS
 
     def is_complete(self) -> bool:
-        """Whether requests run, and each replica with a link has all records."""
+        """Whether the term is open, and each connected replica has all records."""
         is_up = self._host.sessions.peers.is_up
-        return self.is_open and all(one.is_whole or not is_up(node) for node, one in self._followers.items())
+        return self.is_open and all(
+            follower.is_whole or not is_up(node) for node, follower in self._followers.items()
+        )
 
     def _wanted_voters(self) -> tuple[Voter, ...]:
-        """The wanted replicas, each with the incarnation in which it follows, or in which it is a voter."""
+        """Return the wanted replicas as voters, with their incarnations as followers or else as voters."""
         incarnations = dict(self.cursor.voters[-1]) | dict(self._up_to_date_voters())
         return tuple(sorted(Voter(node, incarnations.get(node, 0)) for node in self.wanted))
 
     def _change_voters(self) -> bool:
-        """Take the next step towards the wanted voters, if there is one. A new voter copies all first."""
+        """Take the next step of a membership change (Raft's joint consensus). False if there is none.
+
+        The voters go from the old set to both sets, and then to the new set. A new voter first copies all
+        records.
+        """
         voters, whole, wanted = self.cursor.voters, self._up_to_date_voters(), self._wanted_voters()
         if len(voters) > 1:
-            following = voters[1:]
+            next_voters = voters[1:]
         elif wanted != voters[0] and {*wanted} <= {*voters[0], *whole} and is_majority((wanted,), whole):
-            following = (voters[0], wanted)
+            next_voters = (voters[0], wanted)
         else:
             for node in sorted(self._followers.keys() - {self._host.me, *self.wanted, *nodes_of(voters)}):
                 self._drop(self._followers.pop(node), "the follower is no replica any more")
             return False
         with suppress(StorageError):
-            self.write(None, b"", voters=following)
+            self.write(None, b"", voters=next_voters)
             self._voters_round = self._round + 1
             self._update_open()
         return True
 
     def _has_successor(self, degraded: Collection[NodeId]) -> bool:
-        """Whether the first replica can take over, or any replica if this node is degraded or no replica."""
+        """Whether the preferred replica can take over, or any can if this node is degraded or no replica."""
         if self.cursor.voters != (self._wanted_voters(),) or self._confirmed < self._voters_round:
             return False
         whole = dict(self._up_to_date_voters())
@@ -517,10 +545,10 @@ class Term(DotSource):
         me = self._host.me
         return bool(healthy) and healthy[0] != me and (healthy[0] == self.wanted[0] or me not in healthy)
 
-    # The end.
+    # Ending the term.
 
     def retire(self) -> None:
-        """Take no more requests, and close once those under way are confirmed."""
+        """Accept no more requests, and close once those in flight are confirmed."""
         if self.is_retiring:
             return
         self.is_retiring = True
@@ -529,7 +557,7 @@ class Term(DotSource):
         self.confirm(lambda error: self.close("the owner retires", is_clean=error is None), deadline_ns)
 
     def close(self, reason: str, *, is_clean: bool = False) -> None:
-        """Give up the ownership. ``is_clean`` says that a majority has confirmed all requests."""
+        """Step down. ``is_clean`` says that a majority has confirmed all requests."""
         if self.is_closed:
             return
         self.is_closed = self.is_retiring = True
@@ -543,7 +571,7 @@ class Term(DotSource):
 
 
 def outcome_of(error: Unavailable, *, wrote: bool) -> Unavailable:
-    """The error of a request that no majority has confirmed, with the outcome for its client."""
+    """Extend the error of an unconfirmed request with whether it may have been applied."""
     text = f"{error}; {'may have been applied' if wrote else 'nothing was read'}"
     if not isinstance(error, QuorumMissed):
         return Unavailable(text, maybe_applied=wrote)
@@ -564,5 +592,5 @@ def _tell(done: Confirmed, error: Unavailable | None) -> None:
     try:
         done(error)
     except Exception:
-        # Other requests wait for the same round.
+        # Do not propagate the error, because other requests wait for the same round.
         log.exception("the answer to a request in an exact bucket was not taken")
