@@ -1,7 +1,8 @@
-"""Runs the gets and puts of a batch on their keys' version sets (Dynamo 4.4).
+"""Executes Dynamo's get and put, which carry causal contexts, on the local version sets (Dynamo 4.4).
 
-The batch's kernel calls ``ContextOperations.run`` at each of them, so they keep their order with all other
-operations. ``kernels/reference/batch.py`` has the formats of their payloads and answers.
+While the replica kernel applies a batch, it calls ``ContextOperations.run`` for each CONTEXT_GET and
+CONTEXT_PUT, so these keep their order among the other operations. ``kernels/reference/batch.py`` documents
+the formats of their payloads and results.
 
 This module is compiled (``context_operations.pxd``).
 """
@@ -25,13 +26,13 @@ from sadik.node.data.store import Store
 _ANSWER: Final = struct.Struct("<HH")
 _SIBLING: Final = struct.Struct("<QQqBHI")
 _TTL: Final = struct.Struct("=q")
-# The compiled module keeps these numbers where no lookup is needed.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _CONTEXT_GET: Final = columns.CONTEXT_GET
 _SIBLINGS_MAX: Final = versions.SIBLINGS_MAX
 
 
 class ContextOperations:
-    """Gives the kernel the results of CONTEXT_GET and CONTEXT_PUT."""
+    """Computes the results of CONTEXT_GET and CONTEXT_PUT for the replica kernel."""
 
     def __init__(self, store: Store, codec: Contexts, limits: LimitsConfig) -> None:
         self._store, self._contexts = store, codec
@@ -40,11 +41,14 @@ class ContextOperations:
     def run(
         self, writer: DotSource | None, batch: columns.Batch, now_ms: int, index: int, stored: bytes | None
     ) -> tuple[bytes, bytes] | None:
-        """Return an operation's answer and a put's new version set, or None if the operation is not done.
+        """Run the get or put at ``index`` of a batch.
 
         Args:
-            writer: Gives puts their dots. None leaves them undone.
-            stored: The key's version set; None if it is unreadable.
+            writer: Issues the dot of a put. If it is None, puts are not executed.
+            stored: The key's current version set; None if it is unreadable.
+        Returns:
+            The encoded result, and the new version set (empty for a get). None if the operation was not
+            executed, or has failed with an error in ``batch.errors``.
         """
         name, digest = batch.name(index), batch.digest(index)
         span = batch.spans[0]
@@ -65,6 +69,7 @@ class ContextOperations:
         return None
 
     def _get(self, bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int) -> bytes:
+        """Encode a key's live siblings, and the context that covers them."""
         if stored is None or typed.is_typed(stored):
             kind, siblings = (
                 typed.TOTAL,
@@ -76,6 +81,7 @@ class ContextOperations:
         return contexts.encode_siblings(siblings, context, kind)
 
     def _put(self, bucket: Bucket, record: Record, payload: bytes, ttl_ms: int) -> tuple[bytes, bytes]:
+        """Apply a put to a record within the limits, and return the new context and version set."""
         context, value, metadata = contexts.decode_put(payload)
         if value is not None and self._store.memory.is_full:
             raise self._store.memory.error()
@@ -90,27 +96,38 @@ class ContextOperations:
 def _record(
     bucket: Bucket, name: bytes, digest: bytes, stored: bytes | None, now_ms: int, writer: DotSource
 ) -> Record:
-    key, known = name[name[0] + 3 :], stored or b""
+    """Wrap a version set in a ``Record``. Raises ``WrongType`` if the key holds a collection."""
+    key, version_set = name[name[0] + 3 :], stored or b""
     record = Record(
-        bucket.name, key, name, digest, known, known, stored is not None, bucket.floor, now_ms, writer
+        bucket.name,
+        key,
+        name,
+        digest,
+        version_set,
+        version_set,
+        stored is not None,
+        bucket.floor,
+        now_ms,
+        writer,
     )
-    if typed.is_typed(known) and record.kind:
+    if typed.is_typed(version_set) and record.kind:
         raise WrongType
     return record
 
 
 def decode_siblings(answer: bytes) -> tuple[list[versions.Value], bytes]:
-    """Decode the answer of a get into siblings and their context. A counter's sum has the kind TOTAL."""
-    size, count = _ANSWER.unpack_from(answer)
-    end, siblings = 4 + size, []
+    """Decode the result of a get into its siblings and context. A counter's sum has the kind TOTAL."""
+    context_bytes, count = _ANSWER.unpack_from(answer)
+    end, siblings = 4 + context_bytes, []
     for _ in range(count):
         actor, stamp, expires_at_ms, kind, metadata_bytes, value_bytes = _SIBLING.unpack_from(answer, end)
         start = end + _SIBLING.size + metadata_bytes
         end = start + value_bytes
         metadata, value = answer[start - metadata_bytes : start], answer[start:end]
         siblings.append(versions.Value(actor, stamp, 0, kind, expires_at_ms, metadata, value))
-    return siblings, answer[4 : 4 + size]
+    return siblings, answer[4 : 4 + context_bytes]
 
 
 def has_siblings(answer: bytes) -> bool:
+    """Return True if the encoded result of a get contains at least one value."""
     return bool(_ANSWER.unpack_from(answer)[1])

@@ -1,4 +1,4 @@
-"""The two routing rules that only operations with a context have."""
+"""Two routing rules for gets and puts with a causal context, which ``batches.py`` applies."""
 
 from __future__ import annotations
 
@@ -14,27 +14,34 @@ from sadik.node.coordinator.routing import Routes, node_hint
 from sadik.node.data.batch_store import BatchSpan
 
 Ranges = list[tuple[int, int, quorum.Table]]
-"""Ranges of operations, each with its routing table."""
+"""Ranges of a batch's operations, each as (first, stop, routing table)."""
 
 
 def follow_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges) -> Ranges:
-    """Prefer for each put the replica that has answered its get, which the context names (Dynamo 5).
+    """Route each put to the replica that answered the preceding get, for read-your-writes (Dynamo 5).
 
-    A put in a pipeline keeps the usual coordinator, so that it cannot overtake other operations on its key.
+    The put's context contains a hash of that replica's name (``node_hint``). The rule applies only if this
+    node is not a primary of the key. A pipelined put keeps the usual coordinator, so that it cannot overtake
+    other operations on its key.
+
+    Returns:
+        ``ranges``, split so that each such put has a table that prefers its replica.
     """
     batch, view, bucket = flight.batch, routes.view, span.bucket
     primaries = view.targets(bucket.properties.n, bucket.name).primaries
-    hints = {
+    node_hints = {
         first: decode_hint(contexts.decode_put(batch.payload(first))[0])
         for first, stop in pairwise([0, *flight.stops])
         if stop - first == 1 and span.first <= first < span.stop and batch.kinds[first] == columns.CONTEXT_PUT
     }
     preferred: dict[int, NodeId] = {}
-    for index, hint in hints.items():
+    for index, hint in node_hints.items():
         if hint is not None and view.me not in (
             row := primaries[view.partition_of(batch.digest(index))].tolist()
         ):
-            preferred.update((index, view.nodes[at]) for at in row if node_hint(view.nodes[at]) == hint)
+            preferred.update(
+                (index, view.nodes[number]) for number in row if node_hint(view.nodes[number]) == hint
+            )
     tables = {node: routes.table(bucket, ranking=(node,)) for node in dict.fromkeys(preferred.values())}
     split: Ranges = []
     for first, stop, table in ranges:
@@ -45,7 +52,10 @@ def follow_gets(flight: Flight, span: BatchSpan, routes: Routes, ranges: Ranges)
 
 
 def keep_from_older_nodes(batch: columns.Batch) -> None:
-    """Leave all operations undone from the first context that would be forwarded."""
+    """Avoid forwarding operations with a context to peers whose version is too old for them.
+
+    The first such operation, and all operations after it, get the status AGAIN.
+    """
     for index in range(batch.count):
         if batch.kinds[index] & columns.CONTEXTS and batch.places[index] == columns.OTHER:
             refusals.leave(batch, index)

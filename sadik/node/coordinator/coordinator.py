@@ -1,13 +1,14 @@
 """Dynamo's interface: ``get(key)`` and ``put(key, value, context)`` (Dynamo 4.1, 4.5).
 
-A get waits for R replicas. It returns every value that no other supersedes, with a context that names these
-versions. Stale replicas are repaired afterwards.
+A get waits for R replicas. It returns every value that no other value supersedes, with a causal context that
+covers these versions. Read repair updates stale replicas afterwards.
 
-A put replaces the versions that its context names, keeps the others as siblings, and returns once W replicas
-have the result. Fallback nodes take the place of replicas that are down (Dynamo 4.6).
+A put replaces the versions that its context covers, keeps the others as siblings, and returns once W replicas
+have stored the result. Fallback nodes substitute for replicas that are down (Dynamo 4.6).
 
-This class only checks arguments. The requests of one turn become a batch (``request_batcher.py``), which
-``batches.py`` coordinates exactly like those of Redis and HTTP clients.
+``Coordinator`` is the entry point of embedded nodes, and only validates arguments. The requests of one turn
+become a batch (``request_batcher.py``), which ``batches.py`` coordinates exactly like the batches of Redis
+and HTTP clients.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Reads on which replicas differ. The client gets the merge, and the replicas are repaired.
+"""Reconciles reads whose replicas disagree: the client gets the merged value, and read repair follows.
+
+``QuorumTracker`` calls ``DivergentReads`` at three points:
+
+1. ``learn``, for each reply that contains version sets. They are merged into ``Flight.merged``.
+2. ``show``, when a run has its quorum. Its results are recomputed from the merged version sets.
+3. ``repair``, when the batch ends. Stale replicas are sent the merged version sets.
 
 ``merged_reads.py`` and ``read_repair.py`` do the work on the version sets.
 """
@@ -35,7 +41,15 @@ Decide = Callable[[Flight, list[int]], None]
 
 
 class DivergentReads:
-    """Merges the differing answers to reads, and starts read repair. ``run`` is ``Batches.run``."""
+    """Merges divergent replies to reads, and starts read repair.
+
+    Args:
+        run: ``Batches.run``.
+        keep_hint: Merges a version set into the hints that this node stores as a fallback.
+    Attributes:
+        large_buckets: By bucket, the monotonic time until which direct reads are avoided, because its replies
+            were large (``direct_reads.note_sizes``).
+    """
 
     def __init__(
         self,
@@ -55,49 +69,56 @@ class DivergentReads:
         self._run, self._keep_hint = run, keep_hint
 
     def learn(self, request: ReplicaRequest, payload: bytes, flying: Iterable[Flight]) -> bytes | None:
-        """Merge the sets by which a replica differs. Returns ``good`` of ``QuorumTracker.settle``.
+        """Merge the version sets in a replica's reply to READS into the pending batch.
 
         Args:
-            flying: The batches under way, the oldest first.
+            flying: All batches in flight, oldest first.
+        Returns:
+            One byte per read, which is 0 if the reply does not count towards its quorum. None if the reply
+            counts for all reads.
         """
         flight, count = request.flight, len(request.index) // 4
         try:
-            found = packets.decode_differences(payload, count) if payload else []
+            differences = packets.decode_differences(payload, count) if payload else []
         except ProtocolError as error:
             log.warning("node %s: %s", request.node, error)
             flight.reasons.append((request.node, "its answer is malformed"))
             return bytes(count)
         if flight.fetched is not None:
             direct_reads.note_sizes(flight, count, len(payload), self.large_buckets)
-            found = direct_reads.take_first_answers(flight, request.index, found)
-        if not found:
+            differences = direct_reads.take_first_answers(flight, request.index, differences)
+        if not differences:
             return None
-        underway = self._underway_before(flight, flying)
-        good = learn_differences(
-            flight, request.node, request.index, found, self._store, self._instruments, underway
+        in_flight_since = self._underway_before(flight, flying)
+        is_counted = learn_differences(
+            flight, request.node, request.index, differences, self._store, self._instruments, in_flight_since
         )
         if flight.merged and flight.batch.writes:
             self._adopt_counters(flight, flying)
-        return good
+        return is_counted
 
     def _adopt_counters(self, flight: Flight, flying: Iterable[Flight]) -> None:
-        """Make all later increments count what an increment has learned from another replica.
+        """Include counter state that an increment has learned from a replica in all later increments.
 
-        That replica may be the only one with a failed increment. A quorum without it would repeat a number.
+        The state is merged into the local replica, and into the later batches in flight. That replica may
+        hold the only copy of a failed increment. A later quorum without it would return the same number
+        again.
         """
         batch = flight.batch
-        news = {batch.digest(i): i for i in _increment_reads(flight) if i in flight.merged}
-        if not news:
+        read_by_digest = {batch.digest(i): i for i in _increment_reads(flight) if i in flight.merged}
+        if not read_by_digest:
             return
-        repair_own(self._store, [(digest, batch.name(i), flight.merged[i]) for digest, i in news.items()])
+        repair_own(
+            self._store, [(digest, batch.name(i), flight.merged[i]) for digest, i in read_by_digest.items()]
+        )
         for later in list(dropwhile(lambda other: other is not flight, flying))[1:]:
             for i in _increment_reads(later):
-                if (source := news.get(later.batch.digest(i))) is not None:
+                if (source := read_by_digest.get(later.batch.digest(i))) is not None:
                     known = later.merged.get(i) or later.after(i)
                     later.merged[i] = versions.merge(known, flight.merged[source])
 
     def _underway_before(self, flight: Flight, flying: Iterable[Flight]) -> int:
-        """A stamp below the writes of earlier batches that are under way; 0 if there are no such writes."""
+        """Return a timestamp below all writes of earlier batches in flight, or 0 if there are none."""
         earlier = takewhile(lambda other: other is not flight, flying)
         oldest = next((other for other in earlier if other.batch.writes), None)
         if oldest is None:
@@ -105,13 +126,14 @@ class DivergentReads:
         return stamp_at(self._store.clock.wall_ms() - (self._now_ns() - oldest.started_ns) // 1_000_000 - 1)
 
     def answer_direct(self, flight: Flight, runs: list[int]) -> None:
+        """Compute the results of the direct reads in these decided runs (``direct_reads.py``)."""
         direct_reads.answer_direct(flight, runs, self._store)
 
     def show(self, flight: Flight, runs: list[int], decide: Decide) -> bool:
-        """Answer reads with the merge of all replicas that have answered.
+        """Recompute the reads of decided runs from the merged version sets of the replies so far.
 
         Returns:
-            False if the runs must wait. ``decide`` gets them later.
+            False if the runs cannot be answered yet. They are passed to ``decide`` later.
         """
         now_ms = self._store.clock.wall_ms()
         if deleted := find_deleted_collections(flight, runs, now_ms):
@@ -121,15 +143,22 @@ class DivergentReads:
         return not deleted
 
     def _recreate_collections(self, flight: Flight, runs: list[int], keys: list[int], decide: Decide) -> None:
-        """Repeat the KEY and MAKE of collections that others know are deleted, then answer the runs."""
+        """Recreate collections that the local replica took for live, but that other replicas know as deleted.
+
+        The batch has written elements to them, which stay hidden until the collection exists again. So this
+        merges the tombstones locally, repeats each pair of KEY and MAKE, and then answers the runs.
+
+        Args:
+            keys: The indices of the KEY operations.
+        """
         batch, store = flight.batch, self._store
         items = {batch.digest(i): (batch.digest(i), batch.name(i), flight.merged[i]) for i in keys}
 
         def end(*, is_made: bool) -> None:
-            made = dict(zip(items, store.sets(list(items)), strict=True))
+            local_sets = dict(zip(items, store.sets(list(items)), strict=True))
             for i, merged in flight.merged.items():
                 if batch.kinds[i] == columns.KEY:
-                    flight.merged[i] = versions.merge(merged, made.get(batch.digest(i)) or b"")
+                    flight.merged[i] = versions.merge(merged, local_sets.get(batch.digest(i)) or b"")
             for i in keys:
                 batch.status[i + 1] = columns.OK
                 if not is_made:
@@ -143,7 +172,8 @@ class DivergentReads:
 
         flight.open += 1
         if flight.is_fallback:
-            # Only a handler creates a collection on hints. With the tombstone, the client's retry gets there.
+            # At a fallback, only a command handler can create a collection. Once the hints contain the
+            # tombstone, the client's retry reaches the handler.
             for item in items.values():
                 self._keep_hint(item)
         if flight.is_fallback or not repair_own(store, list(items.values())):
@@ -151,25 +181,27 @@ class DivergentReads:
             return
         pairs = batch.pick(np.array([(i, i + 1) for i in keys], np.int32).tobytes())
         pairs.link()
-        again = Flight(pairs, [pairs.count], done, self._now_ns(), flight.deadline_ns, flight.options)
-        again.is_internal = True
-        self._run(again, quorum.PEER)
+        retry = Flight(pairs, [pairs.count], done, self._now_ns(), flight.deadline_ns, flight.options)
+        retry.is_internal = True
+        self._run(retry, quorum.PEER)
 
     def repair(self, flight: Flight, view: View) -> None:
-        """Bring the replicas up to date that the reads of a batch have found behind."""
+        """Read repair: send the merged version sets to the replicas that a batch's reads found stale."""
         now_ms = self._store.clock.wall_ms()
-        own, stale = find_stale(flight, view, self._instruments.repaired, now_ms, self._policy)
-        if own:
-            repair_own(self._store, own)
-        for node, items in stale.items():
-            # If the message is lost with its link, the next read or exchange finds the difference again.
+        local_repairs, remote_repairs = find_stale(
+            flight, view, self._instruments.repaired, now_ms, self._policy
+        )
+        if local_repairs:
+            repair_own(self._store, local_repairs)
+        for node, items in remote_repairs.items():
+            # No reply is awaited. If the message is lost, the next read or anti-entropy finds the difference.
             self._peers.send(
                 node, Kind.SETS, self._peers.next_request(), (encode_items(items, READ_REPAIR),), BULK
             )
 
 
 def _increment_reads(flight: Flight) -> list[int]:
-    """Find the reads that answer the increments of which this node is the only coordinator."""
+    """Return the GETs that produce the results of increments which only this node may coordinate."""
     batch, pair = flight.batch, bytes((columns.ADD, columns.GET))
     if flight.is_fallback or pair not in batch.kinds:
         return []

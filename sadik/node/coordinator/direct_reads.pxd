@@ -8,11 +8,13 @@ from sadik.node.data.batch_store cimport BatchSpan
 cdef int _OTHER, _WRITES, _ABSENT, _DIGEST_BYTES
 
 @cython.locals(
-    batch=Batch, is_direct=bytes, held=bytes, shift=int, partition=int, first=Py_ssize_t, stop=Py_ssize_t, i=Py_ssize_t,
-    places=bytearray, kinds=bytearray, digests=bytearray,
+    batch=Batch, is_direct=bytes, local_status=bytes, shift=int, partition=int, first=Py_ssize_t,
+    stop=Py_ssize_t,
+    i=Py_ssize_t,
+    coordination=bytearray, kinds=bytearray, digests=bytearray,
 )
 cpdef choose(Flight flight, BatchSpan span, routes, store, dict avoided, bint is_hop_slow)
-@cython.locals(fetched=dict, places=bytearray, next_found=Py_ssize_t, is_listed=bint, answer=tuple)
-cpdef list take_first_answers(Flight flight, index, list found)
-@cython.locals(batch=Batch, part=Batch, fetched=dict, merged=dict)
+@cython.locals(fetched=dict, coordination=bytearray, cursor=Py_ssize_t, is_listed=bint, answer=tuple)
+cpdef list take_first_answers(Flight flight, index, list differences)
+@cython.locals(batch=Batch, sub_batch=Batch, fetched=dict, merged=dict)
 cpdef answer_direct(Flight flight, runs, store)

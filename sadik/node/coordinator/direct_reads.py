@@ -1,8 +1,11 @@
-"""Coordinates reads at a node that is no replica of their keys.
+"""Direct reads: a node that is not a replica of a key coordinates its read instead of forwarding it.
 
-Forwarding a batch makes every coordinator ask every other node. Asking the replicas directly takes one
-message for each node. But each replica then sends its whole record, so this is done only for small records
-within a site. The first answer stands in for the local copy, and other answers are merged as usual.
+A forwarded batch is split among many coordinators, each of which then queries every other node. Querying the
+replicas directly takes only one message per node. But each replica must then send its whole record instead of
+confirming a fingerprint, so this is done only for small records, and within one site.
+
+``Batches.route`` calls ``choose``, which marks such reads as ``HERE_BLIND``. The first reply to a read
+substitutes for the local copy (``Flight.fetched``), and later replies are merged with it as usual.
 
 This module is compiled (``direct_reads.pxd``).
 """
@@ -24,18 +27,18 @@ from sadik.node.data.store import Store
 from sadik.storage.engine import ABSENT, DIGEST_BYTES
 
 _DIRECT_READS_MIN: Final = 8
-"""Fewer reads reach few coordinators, so forwarding them takes hardly more messages."""
+"""The fewest reads in a batch for direct reads. Fewer reach few coordinators, so forwarding is as cheap."""
 _MEAN_BYTES_MAX: Final = 2048
 _AVOID_NS: Final = 10_000_000_000
 
-# The compiled module keeps these numbers where no lookup is needed.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _OTHER: Final = columns.OTHER
 _WRITES: Final = columns.WRITES
 _ABSENT: Final = ABSENT
 _DIGEST_BYTES: Final = DIGEST_BYTES
 
 Differences = list[tuple[int, int, bytes]]
-"""The result of ``packets.decode_differences``."""
+"""The result of ``packets.decode_differences``: (position in the request, status, version set) each."""
 
 
 def choose(
@@ -46,11 +49,11 @@ def choose(
     avoided: dict[bytes, int],
     is_hop_slow: bool,
 ) -> None:
-    """Keep the reads of a bucket at this node, if routing has given them to other nodes.
+    """Turn a bucket's reads that were routed to other coordinators into direct reads, where that is safe.
 
     Args:
         avoided: By bucket, the monotonic time until which its reads are forwarded (``note_sizes``).
-        is_hop_slow: Even a single read should save the round trip to its coordinator.
+        is_hop_slow: Forwarding is expensive, so even a single read should skip the hop to its coordinator.
     """
     batch = flight.batch
     if batch.count - batch.writes < (1 if is_hop_slow else _DIRECT_READS_MIN) or flight.stored is None:
@@ -64,50 +67,63 @@ def choose(
         or store.cold_reads.is_active
     ):
         return
-    places, kinds, digests, held = batch.places, batch.kinds, batch.digests, bytes(flight.stored.status)
+    coordination, kinds, digests, local_status = (
+        batch.places,
+        batch.kinds,
+        batch.digests,
+        bytes(flight.stored.status),
+    )
     shift, first = 16 - routes.view.partition_bits, 0
     for stop in flight.stops:
         chosen = []
         for i in range(max(first, span.first), min(stop, span.stop)):
             partition = (digests[_DIGEST_BYTES * i] << 8 | digests[_DIGEST_BYTES * i + 1]) >> shift
-            if places[i] == _OTHER and is_direct[partition]:
+            if coordination[i] == _OTHER and is_direct[partition]:
                 chosen.append(i)
-        # A client's reads must follow its writes, and a stale local copy must not count.
+        # Forward the run after all if it has a write, which its reads must not overtake, or if this node has
+        # a leftover copy of a key, which may be stale.
         for i in range(first, stop if chosen else first):
-            if kinds[i] & _WRITES or (places[i] == _OTHER and held[i] != _ABSENT):
+            if kinds[i] & _WRITES or (coordination[i] == _OTHER and local_status[i] != _ABSENT):
                 chosen = []
         if chosen and flight.fetched is None:
             flight.fetched, flight.applied_at = {}, stamp_at(store.clock.wall_ms())
         for i in chosen:
-            places[i] = columns.HERE_BLIND
+            coordination[i] = columns.HERE_BLIND
         first = stop
 
 
 def _has_small_records(store: Store, bucket: Bucket) -> bool:
-    """Judge by this node's share of the bucket."""
+    """Return True if a bucket's records are small on average, judging by those that this node stores."""
     engine, keys, elements = store.engine, bucket.space, bucket.space | ELEMENTS
     size = engine.count_bytes(keys) + engine.count_bytes(elements)
     return size <= _MEAN_BYTES_MAX * (1 + engine.count(keys) + engine.count(elements))
 
 
 def note_sizes(flight: Flight, reads: int, reply_bytes: int, avoided: dict[bytes, int]) -> None:
-    """Forward a bucket's reads for a while after a large reply. Its local share may be empty or untypical."""
+    """Suspend a bucket's direct reads for a while after a large reply.
+
+    This corrects ``_has_small_records``, because the local part of a bucket may be empty or untypical.
+    """
     if reply_bytes > _MEAN_BYTES_MAX * reads:
         for span in flight.batch.spans:
             if span.bucket.stored or len(flight.batch.spans) == 1:
                 avoided[span.bucket.name] = flight.started_ns + _AVOID_NS
 
 
-def take_first_answers(flight: Flight, index: bytes, found: Differences) -> Differences:
-    """Keep the first answer to each direct read. Returns the answers that differ from the kept sets."""
-    fetched, places = flight.fetched, flight.batch.places
+def take_first_answers(flight: Flight, index: bytes, differences: Differences) -> Differences:
+    """Store the first reply to each direct read as its base version set.
+
+    Returns:
+        The entries that still need a merge: those that differ from the base, and those of other reads.
+    """
+    fetched, coordination = flight.fetched, flight.batch.places
     assert fetched is not None
-    differing, next_found = [], 0
-    for place, i in enumerate(memoryview(index).cast("i").tolist()):
-        is_listed = next_found < len(found) and found[next_found][0] == place
-        answer = found[next_found] if is_listed else (place, replica.DIFFERENT, b"")
-        next_found += is_listed
-        if places[i] != columns.HERE_BLIND:
+    differing, cursor = [], 0
+    for position, i in enumerate(memoryview(index).cast("i").tolist()):
+        is_listed = cursor < len(differences) and differences[cursor][0] == position
+        answer = differences[cursor] if is_listed else (position, replica.DIFFERENT, b"")
+        cursor += is_listed
+        if coordination[i] != columns.HERE_BLIND:
             if is_listed:
                 differing.append(answer)
         elif answer[1] == replica.UNREADABLE or fetched.setdefault(i, answer[2]) != answer[2]:
@@ -116,7 +132,7 @@ def take_first_answers(flight: Flight, index: bytes, found: Differences) -> Diff
 
 
 def answer_direct(flight: Flight, runs: list[int], store: Store) -> None:
-    """Run the direct reads of some decided runs on the sets that their replicas have sent."""
+    """Compute the results of the direct reads in decided runs, from the version sets that replicas sent."""
     batch, fetched, merged = flight.batch, flight.fetched, flight.merged
     assert fetched is not None
     chosen = []
@@ -128,20 +144,26 @@ def answer_direct(flight: Flight, runs: list[int], store: Store) -> None:
             chosen += direct
     if chosen:
         index = array("i", chosen).tobytes()
-        part = batch.pick(index)
-        part.link()
-        store.lay_out(part)
-        store.apply(part, read_batch_of([merged.get(i) or fetched[i] for i in chosen]))
-        packets.take_answers(batch, index, packets.encode_answers(part, 0, part.count))
+        sub_batch = batch.pick(index)
+        sub_batch.link()
+        store.lay_out(sub_batch)
+        store.apply(sub_batch, read_batch_of([merged.get(i) or fetched[i] for i in chosen]))
+        packets.take_answers(batch, index, packets.encode_answers(sub_batch, 0, sub_batch.count))
 
 
 def _fail(flight: Flight, direct: list[int]) -> None:
-    """Leave a run's reads to the handlers, except those whose replicas have not answered.
+    """Give a run's direct reads the status AGAIN, except for those that failed for lack of replies.
 
-    A replica also reports records as unreadable if they are too large for one reply.
+    A read that failed because of an unreadable record is retried on the slow path, because a replica also
+    reports records as unreadable if they are too large for one reply.
     """
     status = flight.batch.status
-    unreadable = {i for theirs in flight.theirs.values() for i, one in theirs.items() if one is None}
+    unreadable = {
+        i
+        for remote_sets in flight.theirs.values()
+        for i, version_set in remote_sets.items()
+        if version_set is None
+    }
     for i in direct:
         if status[i] != columns.FAILED or i in unreadable:
             status[i] = columns.AGAIN

@@ -1,4 +1,8 @@
-"""A batch on its way through this node, and its requests to other nodes.
+"""The coordinator's state for one batch in flight, and for each of its requests to other nodes.
+
+``batches.py`` creates a ``Flight``, and ``quorum_tracker.py`` updates it as replies arrive. A *run* is the
+consecutive operations that one client or one forwarding node has sent, and a *share* is the part of a batch
+that goes to one node.
 
 This module is compiled (``flight.pxd``).
 """
@@ -19,18 +23,19 @@ from sadik.node.quorums.selection import Share
 from sadik.storage.engine import STORED, ReadBatch
 
 Done = Callable[[columns.Batch, Sequence[int]], None]
-"""A callback that gets a batch, and the numbers of its runs that are decided.
+"""A callback that receives a batch, and the numbers of its newly decided runs.
 
-It may be called several times, and names each run once. ``Batch.errors`` has the errors of operations with
-status FAILED.
+It may be called several times, and receives each run exactly once. ``Batch.errors`` holds the errors of the
+operations with the status FAILED.
 """
 
 
 class DeferredReads(NamedTuple):
-    """Reads that far replicas get only if near ones have not answered by ``due_ns``.
+    """Hedged reads, which go to remote replicas and fallbacks only if near ones are too slow or too few.
 
     Attributes:
-        nodes: The nodes by the numbers that the shares use.
+        due_ns: The monotonic time at which they are sent if some operation is still undecided.
+        nodes: Maps the node numbers in ``shares`` to nodes.
     """
 
     due_ns: int
@@ -42,28 +47,37 @@ class Flight:
     """The state of one batch at its coordinator, from routing to the last reply.
 
     Attributes:
-        stops: The end of each run. A run is the operations that one client, or one node, has sent.
-        started_ns: Monotonic time.
-        is_counted: The metrics have counted the batch as decided.
-        options: Those of the request; None leaves all to the buckets.
-        stored: The sets that this node had before the batch; None if only writes needed them.
-        applied_at: The timestamp at which the local replica did its part; 0 if it has no part.
-        is_fallback: This node is none of the primaries, so it writes hints.
+        stops: The exclusive end index of each run.
+        tally: The kernel that routes the operations and counts their replies.
+        started_ns, deadline_ns: Monotonic times.
+        is_counted: The batch has been recorded in the latency and outcome metrics.
+        options: The quorums and timeout of the request. None uses the buckets' properties.
+        stored: The local version sets before the batch. None until they are read, and again once a batch that
+            only writes has been sent.
+        applied_at: The timestamp at which the local replica applied the batch; 0 if it takes no part.
+        is_fallback: This node is not a primary of the keys, so it stores the writes as hints.
         is_far: Some quorum needs a replica in another site.
-        is_part: The answers go into another batch, which repeats misrouted operations.
-        is_internal: No client gets the values of the reads, so these need no merge.
-        open: The number of requests to other nodes, and to the local disk, that have not ended.
-        size: An estimate of the bytes that the batch holds.
-        deferred: Reads that far replicas have not been sent yet.
-        fetched: By direct read, the first set that a replica has sent; None without such reads.
-        merged: By read, the merge of all answers with the set that the read saw, if replicas know more.
-        shown: By read that has a late answer, the set that its client saw; None once it counts as stale.
-        theirs: By node and operation, the node's set if it differs; None if the node cannot read it.
-        answered: (node, operations) of the primaries that have answered reads, the fastest first.
-        reasons: Why nodes did not do their part, for the client.
-        are_updates: All operations belong to updates, whatever their kinds.
-        routes: The routes by which this node coordinates updates of the batch; None if there are none.
-        held_runs: Decided runs whose answers wait, because this node was demoted; None if none must wait.
+        is_part: This is a sub-batch. Its results are copied into its parent, and only the parent retries
+            misrouted operations.
+        is_internal: No client receives the results of the reads, so they are not recomputed after a merge.
+        open: The number of outstanding requests to other nodes and to the local disk, plus unfinished
+            sub-batches. The batch is released at 0.
+        size: The estimated memory of the batch, in bytes.
+        deferred: Hedged reads that have not been sent yet.
+        fetched: By index of a direct read, the first version set that a replica sent. None if the batch has
+            no direct reads.
+        merged: By index of a read, its local version set merged with all replies. It has an entry only if the
+            local result may be out of date.
+        shown: For the stale-read metric: by index of a read with a late reply, the version set that its
+            client saw. The entry becomes None once the read has been counted as stale.
+        theirs: By node and index of a read, that node's version set if it differs from the local one, or None
+            if the node cannot read it. Read repair uses this.
+        answered: (node, packed indices) of the primaries that have replied to reads, in order of arrival.
+        reasons: (node, reason) for each node that failed, for the client's error message.
+        are_updates: All operations belong to updates, whatever their kinds, and are routed as such.
+        routes: The routes under which this node coordinates the batch's updates; None if it has none.
+        held_runs: Decided runs whose replies are withheld, because this node was demoted and must first check
+            for conflicts. None if replies are sent at once.
     """
 
     def __init__(
@@ -103,44 +117,44 @@ class Flight:
         return next(span.bucket for span in spans if index < span.stop)
 
     def before(self, index: int) -> bytes:
-        """The set that this node had before the batch at the address of an operation.
+        """Return the local version set at an operation's address, as it was before the batch.
 
-        Replicas compare their sets with this one. It is ``b""`` if it cannot be read.
+        Replicas compare their version sets with this one. It is ``b""`` if it is absent or unreadable.
         """
         if self.fetched and index in self.fetched:
             return self.fetched[index]
         stored = self.stored
         if stored is None or index >= stored.taken or stored.status[index] != STORED:
             return b""
-        places = memoryview(stored.offsets).cast("q")
-        return bytes(stored.data[places[index] : places[index + 1]])
+        offsets = memoryview(stored.offsets).cast("q")
+        return bytes(stored.data[offsets[index] : offsets[index + 1]])
 
     def after(self, index: int) -> bytes:
-        """The set that this node has after an operation."""
-        links = memoryview(self.batch.previous).cast("i")
-        at = index
-        while at >= 0:
-            if made := self.batch.set(at):
-                return made
-            at = links[at]
+        """Return the local version set at an operation's address, just after that operation."""
+        previous_write = memoryview(self.batch.previous).cast("i")
+        position = index
+        while position >= 0:
+            if written := self.batch.set(position):
+                return written
+            position = previous_write[position]
         return self.before(index)
 
     def operations(self, run: int) -> range:
-        """The indices of the operations in one run, which one client or node has sent."""
+        """Return the indices of the operations in a run."""
         return range(self.stops[run - 1] if run else 0, self.stops[run])
 
 
 class ReplicaRequest:
-    """A share of a batch that has been sent, and has no answer yet.
+    """An outstanding request: a share of a batch that has been sent, and has no reply yet.
 
     Attributes:
-        what: The kind of share (``quorum``).
-        node: The node that answers. For the local disk it is this node.
-        owner: The primary in whose place the node is asked; None if the node is a primary.
-        sets: The replica sets in which the answer counts.
-        index: The operations, int32 each.
-        sent_ns: Monotonic time.
-        relay: The node that passes the share on; None if the share went straight to its node.
+        what: The kind of share, such as ``quorum.WRITE`` or ``quorum.READ``.
+        node: The node that must reply. For an fsync of the local disk it is this node.
+        owner: The primary that ``node`` replaces as a fallback; None if ``node`` is a primary.
+        sets: A bit mask of the replica sets in whose quorums the reply counts (``quorum_rule.py``).
+        index: The indices of the operations, as packed int32.
+        sent_ns: The monotonic time from which the request's latency is measured.
+        relay: The node that relays the share to ``node``; None if it was sent directly.
     """
 
     def __init__(

@@ -23,7 +23,10 @@ cdef class ForwardService:
     cdef CounterChild _forwarded
 
     cdef _run_waiting(self)
-    @cython.locals(batches=Batches, batch=Batch, flight=Flight, now_ns=int64_t, layouts=list, timeouts_ms=list, frame=frames.Frame, timeout_ms=int64_t, at=Py_ssize_t)
+    @cython.locals(
+        batches=Batches, batch=Batch, flight=Flight, now_ns=int64_t, layouts=list, timeouts_ms=list,
+        frame=frames.Frame, timeout_ms=int64_t, number=Py_ssize_t
+    )
     cdef _run(self, list messages, bint is_stale=*, bytes quorums=*)
     cdef _run_singly(self, list messages)
     @cython.locals(frame=frames.Frame, run=Py_ssize_t, unanswered=Py_ssize_t)

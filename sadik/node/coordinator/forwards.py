@@ -1,8 +1,11 @@
-"""Runs the operations that other nodes forward to this coordinator.
+"""The receiving side of request forwarding: coordinates the operations that other nodes send here.
 
-All messages that wait become one batch, in which each is a run. Messages wait while such a batch has no
-answer yet, because each of many nodes sends a little at a time, and a batch costs much more than an operation
-does. No message waits for a batch that needs another site.
+A node that is not the coordinator of some operations sends them in a FORWARD message, or in FORWARD_QUORUMS
+if the request specifies its own quorums. The reply contains their results.
+
+FORWARD messages are coalesced into one batch, in which each message is a run. While such a batch is
+unanswered, new messages queue up for the next one. Each of many nodes sends only a few operations at a time,
+and a batch costs much more than an operation. Messages never wait for a batch that needs another site.
 
 This module is compiled (``forwards.pxd``).
 """
@@ -39,7 +42,7 @@ _FORWARD_REPLY: Final = Kind.FORWARD | REPLY
 
 
 class ForwardService:
-    """Runs the operations that other nodes forward, and sends them the answers."""
+    """Coordinates the operations that other nodes forward, and sends the results back."""
 
     def __init__(
         self, batches: Batches, peers: Peers, waking: Waking, instruments: CoordinatorInstruments
@@ -48,13 +51,13 @@ class ForwardService:
         self._peers, self._waking = peers, waking
         self._forwarded, self._clock = instruments.forwarded_in, batches.health.clock
         self._waiting: Messages = []
-        # The batches that messages wait for, each with the number of its runs that have no answer.
+        # The batches that queued messages wait for, each with the number of its unanswered runs.
         self._awaited: dict[columns.Batch, int] = {}
         peers.on_batch(Kind.FORWARD, self._on_messages)
         peers.on_batch(Kind.FORWARD_QUORUMS, self._on_quorums)
 
     def _on_quorums(self, messages: Messages) -> None:
-        """Run each message by itself, because all operations of a batch have the same quorums."""
+        """Run each FORWARD_QUORUMS message as its own batch, because a batch has one set of quorums."""
         for node, frame in messages:
             is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
             self._run([(node, frame)], is_late and self._waking.is_stale(node), bytes(frame.payload[:4]))
@@ -64,7 +67,7 @@ class ForwardService:
         self._run_waiting()
 
     def on_tick(self) -> None:
-        """Stop waiting for slow batches, so that each delays messages by one tick at most."""
+        """Stop waiting for slow batches, so that each delays the queued messages by at most one tick."""
         self._awaited.clear()
         self._run_waiting()
 
@@ -76,7 +79,7 @@ class ForwardService:
             self._run(messages)
 
     def _return_stale(self) -> None:
-        """Leave the operations that may have waited through a pause to their senders, which retry them."""
+        """Return unexecuted the messages that may predate a pause of this process. Their senders retry."""
         messages, self._waiting, fresh = self._waiting, [], []
         for message in messages:
             if self._waking.is_stale(message[0]):
@@ -86,6 +89,12 @@ class ForwardService:
         self._waiting = fresh + self._waiting
 
     def _run(self, messages: Messages, is_stale: bool = False, quorums: bytes = b"") -> None:
+        """Coordinate some messages as one batch.
+
+        Args:
+            is_stale: Execute nothing, and reply with the status AGAIN (``waking.py``).
+            quorums: The four bytes that precede the operations in FORWARD_QUORUMS; empty for FORWARD.
+        """
         batches, refusal = self._batches, None
         try:
             batch, stops, timeouts_ms, layouts = packets.decode_operations(
@@ -95,13 +104,13 @@ class ForwardService:
             if len(messages) > 1:
                 self._run_singly(messages)
             else:
-                # No answer fits without the number of operations. The sender's deadline decides.
+                # A reply needs the number of operations, which is unknown. So the sender will time out.
                 log.warning("node %s forwarded a malformed packet: %s", messages[0][0], error)
             return
         timeout_ms, is_same_layout = 0, True
-        for at in range(len(messages)):
-            timeout_ms = max(timeout_ms, timeouts_ms[at])
-            is_same_layout &= layouts[at] == batches.layout_mark
+        for number in range(len(messages)):
+            timeout_ms = max(timeout_ms, timeouts_ms[number])
+            is_same_layout &= layouts[number] == batches.layout_mark
         if not is_same_layout:
             if len(messages) > 1:
                 self._run_singly(messages)
@@ -131,9 +140,9 @@ class ForwardService:
             self._run_waiting()
 
     def _run_singly(self, messages: Messages) -> None:
-        """Run each message as a batch of its own, so that the fault of one does not fail the others."""
-        for one in messages:
-            self._run([one])
+        """Run each message as its own batch, so that an error in one does not fail the others."""
+        for message in messages:
+            self._run([message])
 
     def _reply(self, messages: Messages, stops: list[int], batch: columns.Batch, runs: Sequence[int]) -> None:
         try:
@@ -142,7 +151,8 @@ class ForwardService:
                 first, stop = stops[run - 1] if run else 0, stops[run]
                 failures = encode_failures(batch.errors, first, stop) if batch.errors else b""
                 payload = packets.encode_answers(batch, first, stop, failures)
-                # A reply may be lost with its link. The node that waits has a deadline.
+                # The reply is lost if the link breaks. The sender then fails the request, at its deadline at
+                # the latest.
                 self._peers.send(node, _FORWARD_REPLY, frame.request, (payload,))
         finally:
             if (unanswered := self._awaited.pop(batch, 0) - len(runs)) > 0:

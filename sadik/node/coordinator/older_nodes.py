@@ -1,6 +1,7 @@
-"""Puts of embedded nodes during a rolling upgrade from version 0.5.0.
+"""Compatibility with version 0.5.0 for the puts of embedded nodes, during a rolling upgrade.
 
-That version has no contexts in its batches, and forwards each put in a WRITE message.
+That version cannot carry causal contexts in a batch, and forwards each put in its own WRITE message.
+``request_batcher.py`` uses this protocol while such a node may be connected.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from sadik.node.quorums.options import RequestOptions
 
 
 class Write(Packed, frozen=True):
-    """The WRITE request. A ``payload`` of None deletes, and a timeout of 0 is the default."""
+    """The WRITE request. A ``payload`` of None is a delete, and a timeout of 0 selects the default."""
 
     bucket: bytes
     key: bytes
@@ -56,7 +57,11 @@ class OlderNodes:
         deadline_ns: int,
         done: Callable[[bytes | Exception], None],
     ) -> bool:
-        """Send a put that no batch may forward. Returns False for any other operation."""
+        """Forward a put in a WRITE message if a peer may be too old for contexts in a batch.
+
+        Returns:
+            False if this does not apply to the operation. ``done`` is then not called.
+        """
         batches, bucket = self._batches, self._buckets.of(batch.name(index))
         if batch.kinds[index] != columns.CONTEXT_PUT or bucket.is_paused or batches.may_forward_contexts():
             return False
@@ -96,7 +101,7 @@ class OlderNodes:
         async def on_write(sender: NodeId, payload: bytes) -> bytes:
             write = decoded(payload, Write)
             if len(encode(write)) != len(payload):
-                # The decoder skips unknown fields, and the write must not run without its condition.
+                # The decoder skips unknown fields. These may hold a condition, which must not be ignored.
                 raise InvalidRequest("a write from HTTP must be sent in CALLS; nothing was done")
             self._batches.check_layout(sender, write.layout)
             options = RequestOptions(w=write.w, timeout_ms=write.timeout_ms or None)

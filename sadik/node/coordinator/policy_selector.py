@@ -1,6 +1,8 @@
-"""Applies a ``ReplicaSelection`` policy to a node's batches. A node without a policy runs none of this.
+"""Applies a ``ReplicaSelection`` policy to a node's batches. Without a policy, none of this code runs.
 
-The policy's ranking becomes a routing table for the kernel. Its hedge delays share one timer.
+The policy's ranking of peers becomes a routing table for the quorum kernel (``Batches.route``). Its hedge
+delays are scheduled on one shared timer (``QuorumTracker``). A *hedge* repeats a slow read at other replicas.
+Default delays need no timer, because the coordinator's tick checks them.
 """
 
 from __future__ import annotations
@@ -28,12 +30,14 @@ _IS_WRITE: Final = bytes(kind & columns.WRITES > 0 for kind in range(256))
 
 
 class PolicySelector:
-    """Calls a policy, checks its answers, and limits their effect to the route and timing of reads.
+    """Calls a policy, validates its results, and lets them affect only the route and timing of reads.
 
     Args:
-        asked: The node's unanswered requests by number, oldest first.
+        asked: The node's outstanding requests by request number, oldest first.
+        read_here: Hedges a forwarded read, by coordinating it on this node.
+        send_deferred_reads: Hedges a batch's reads, by sending them to its spare replicas.
     Attributes:
-        hedges: By request number, the monotonic time of a hedge whose delay differs from the default.
+        hedges: By request number, the monotonic time of each hedge whose delay differs from the default.
     """
 
     def __init__(
@@ -65,9 +69,10 @@ class PolicySelector:
     def tables(
         self, flight: Flight, span: BatchSpan, default: quorum.Table
     ) -> Iterator[tuple[int, int, quorum.Table]]:
-        """Split a span into ranges, and yield each with its table. Only runs without writes are ranked.
+        """Split one bucket's operations into ranges, and yield each as (first, stop, routing table).
 
-        So a client's writes keep one coordinator, and a read does not overtake a write of its pipeline.
+        Only runs without writes use the policy's ranking. So a client's writes keep one coordinator, and a
+        read cannot overtake a write in its pipeline.
         """
         ranking = self._current_ranking()
         if not ranking:
@@ -96,7 +101,7 @@ class PolicySelector:
     # Hedging.
 
     def on_forward(self, number: int, usual_ns: int) -> None:
-        """Schedule the hedge of a forwarded request, unless the policy leaves it to the tick."""
+        """Schedule the hedge of a forwarded request, unless the policy keeps the default ``usual_ns``."""
         request = self._asked[number]
         if request.flight.batch.writes < request.flight.batch.count:
             delay_ns = self._delay_ns(request.node, usual_ns)
@@ -104,10 +109,11 @@ class PolicySelector:
                 self._schedule(number, request.sent_ns + delay_ns)
 
     def defer(self, flight: Flight, near: Mapping[NodeId, int], has_fallback: bool) -> int:
-        """Schedule the deferred reads of the batch that was just sent, and return their delay.
+        """Schedule the hedged reads of the batch that was just sent, and return their delay.
 
         Args:
-            near: The default delay for each replica that was asked at once.
+            near: The default hedge delay of each replica that was queried immediately.
+            has_fallback: The hedge would query a fallback.
         """
         usual_ns = max(near.values(), default=0)
         delay_ns = max(map(self._delay_ns, near, near.values()), default=0)
@@ -158,7 +164,7 @@ class PolicySelector:
             if request.what != quorum.FORWARD:
                 self._send_deferred_reads(request.flight)
             elif self._has_all_primaries(request):
-                # Otherwise a fallback might count, so the tick hedges after the default delay.
+                # With a primary down, a fallback might count, so the tick hedges after the default delay.
                 self._read_here(request)
         self._set_timer(min(self.hedges.values(), default=_NEVER_NS))
 

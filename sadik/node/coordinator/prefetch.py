@@ -1,7 +1,9 @@
-"""Fetches cold records on all their replicas at once.
+"""Prefetches cold records (those not in the page cache) on all their replicas in parallel.
 
-A request would otherwise wait for its coordinator's disk first, and for those of the other replicas second. A
-replica also merges writes in their order of arrival, so the write of a cold key would block it.
+Otherwise a request would first wait for its coordinator's disk, and then for the disks of the other replicas.
+A replica also merges writes in their order of arrival, so a write to a cold key would block it.
+
+The coordinator sends PREFETCH with the digests to each live primary, which replies once it has loaded them.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ _GRACE_S: Final = 0.002
 
 
 class Prefetcher:
-    """Asks other replicas to prefetch, and answers them. A prefetch is only a hint, and may fail."""
+    """Sends and serves PREFETCH requests. A prefetch is only an optimization, and may fail."""
 
     def __init__(self, store: Store, peers: Peers, view: Callable[[], View]) -> None:
         self._cold_reads, self._peers, self._view = store.cold_reads, peers, view
@@ -39,12 +41,12 @@ class Prefetcher:
         peers.serve_later(Kind.PREFETCH, self._serve)
 
     async def fetch(self, bucket: Bucket, cold: ColdRead) -> None:
-        """Wait for this node's disk, and then at most as long again for the other replicas."""
+        """Load cold records locally, and then wait at most as long again for the other replicas."""
         loop = asyncio.get_running_loop()
-        began_s, replies = loop.time(), self._ask_replicas(bucket, cold.digests[:_RECORDS_MAX])
+        started_s, replies = loop.time(), self._ask_replicas(bucket, cold.digests[:_RECORDS_MAX])
         await result_of(partial(self._cold_reads.fetch, cold))
         if waiting := [reply for reply in replies if not reply.done()]:
-            await asyncio.wait(waiting, timeout=loop.time() - began_s + _GRACE_S)
+            await asyncio.wait(waiting, timeout=loop.time() - started_s + _GRACE_S)
 
     def _ask_replicas(self, bucket: Bucket, digests: list[bytes]) -> list[asyncio.Future[None]]:
         view, replies = self._view(), []

@@ -13,7 +13,7 @@ from sadik.node.coordinator.flight cimport Flight, ReplicaRequest
 cdef int _FORWARD, _WRITE, _HINT, _READ, _MISSING, _DISK, _SPARE, _REASON_WRITE
 cdef dict _KINDS
 
-cpdef encode_share(Flight flight, int what, index, owner, int64_t now_ns, layout)
+cpdef encode_share(Flight flight, int share_kind, index, owner, int64_t now_ns, layout)
 
 
 @cython.final
@@ -33,9 +33,13 @@ cdef class QuorumTracker:
     cdef Peers _peers
     cdef readonly HedgeDelays hedge, near_hedge
 
-    @cython.locals(batch=Batch, held=Py_ssize_t)
+    @cython.locals(batch=Batch, stored_bytes=Py_ssize_t)
     cpdef ask(self, Flight flight, ticket)
-    @cython.locals(at=Py_ssize_t, what=int, last_what=int, place=int, index=bytes, last_index=bytes, spares=bint, now_ns=int64_t, peers=Peers)
+    @cython.locals(
+        position=Py_ssize_t, share_kind=int, last_kind=int, replaced=int, index=bytes, last_index=bytes,
+        has_spares=bint,
+        now_ns=int64_t, peers=Peers
+    )
     cdef _send(self, Flight flight, nodes, list shares, ticket)
     @cython.locals(request=ReplicaRequest, seconds=HistogramChild)
     cdef ReplicaRequest _answered(self, node, number)
@@ -49,7 +53,7 @@ cdef class QuorumTracker:
     cpdef take_answers(self, Flight flight, node, index, payload)
     cdef _take_failures(self, Flight flight, node, index, wanted, failures)
     @cython.locals(flight=Flight)
-    cpdef settle(self, ReplicaRequest request, good)
+    cpdef settle(self, ReplicaRequest request, is_counted)
     cpdef decide(self, Flight flight, runs)
     cdef bint _waits(self, Flight flight) except -1
     @cython.locals(tally=Tally, seconds=double, reads=Py_ssize_t, writes=Py_ssize_t, missed=Py_ssize_t)

@@ -1,13 +1,34 @@
-"""Batches that wait for their quorums: send each node its share, count the replies, and answer.
+"""The quorum protocol: send a batch to its replicas, count their replies, and answer (Dynamo 4.5, 4.6).
 
-This file has the steps for each node. A kernel counts the replies to each operation, and compares them with R
-or W in ``has_quorum`` (``kernels/reference/quorum_rule.py``).
+``batches.py`` passes each batch to ``ask`` after routing it and applying it locally. This file does the work
+per node. The kernel ``Tally`` counts the replies per operation, and compares them with R or W in
+``has_quorum`` (``kernels/reference/quorum_rule.py``).
 
-- *Send*: each node gets one message with the sets to store, and one with the reads to compare. Reads ask
-  other sites and fallbacks only if the near primaries are too few, or do not answer. A primary that is down,
-  or does not take a set, gets a hint.
-- *Count* and *answer*: a run of operations is answered once all of it is decided. A batch ends when each of
-  its requests is answered or given up (``unanswered.py``).
+Messages. The kernel splits a batch into *shares*, each with the operations of one kind for one node:
+
+| share | message | the node | its reply |
+|---|---|---|---|
+| WRITE | SETS | merges version sets as a primary | empty, or a status for each set |
+| HINT | HINTED | stores them for a primary that is down | empty, or a status for each set |
+| READ | READS | compares fingerprints with its own sets | empty, or the sets that differ |
+| SPARE | READS, later | is remote or a fallback, and serves as a hedge | as for READ |
+| FORWARD | FORWARD | coordinates the operations itself | their results |
+| MISSING | none | is down and has no fallback, so it gets hints | |
+| DISK | none | is this node, whose write awaits an fsync | |
+
+Spare replicas are queried only if the near primaries are too few, or do not reply in time. Writes to another
+site may travel through a relay (``relays.py``).
+
+States. An operation is *decided* once it has its quorum, or can no longer reach it. A *run*, the operations
+of one client, is answered once all of them are decided. The batch stays in flight until each request has a
+reply or is abandoned (``unanswered.py``). Read repair runs at that point.
+
+Invariants:
+
+- Each request is counted exactly once, because it is removed from ``asked`` first. Later replies are ignored.
+- A batch is not released while ``Flight.open`` is above 0. Code that may complete a request synchronously
+  increments it temporarily, to keep the batch alive.
+- A primary that is down, or does not acknowledge a version set, gets a hint.
 
 This module is compiled (``quorum_tracker.pxd``).
 """
@@ -51,7 +72,7 @@ NEVER_NS: Final = (1 << 63) - 1
 
 Replies = Sequence[tuple[NodeId, Frame]]
 
-# The compiled module keeps these numbers where no lookup is needed.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _FORWARD: Final = quorum.FORWARD
 _WRITE: Final = quorum.WRITE
 _HINT: Final = quorum.HINT
@@ -70,21 +91,22 @@ _KINDS: Final[dict[int, int]] = {
 
 
 def encode_share(
-    flight: Flight, what: int, index: bytes, owner: NodeId | None, now_ns: int, layout: int
+    flight: Flight, share_kind: int, index: bytes, owner: NodeId | None, now_ns: int, layout: int
 ) -> bytes:
-    """The payload for some operations of a batch.
+    """Encode the message payload for one share of a batch.
 
     Args:
-        owner: The primary in whose place the node is asked.
-        layout: ``Layout.mark`` of the layout by which the node was chosen.
+        index: The indices of the share's operations, as packed int32.
+        owner: The primary that the receiver replaces as a fallback.
+        layout: ``Layout.mark`` of the layout by which the receiver was chosen.
     """
-    if what == _WRITE:
+    if share_kind == _WRITE:
         return packets.encode_sets(flight.batch, index, _REASON_WRITE)
-    if what == _READ:
+    if share_kind == _READ:
         return packets.encode_reads(flight.batch, index)
-    if what == _FORWARD:
-        left_ms = max(1, (flight.deadline_ns - now_ns) // 1_000_000)
-        return packets.encode_operations(flight.batch, index, min(left_ms, 0xFFFFFFFF), layout)
+    if share_kind == _FORWARD:
+        remaining_ms = max(1, (flight.deadline_ns - now_ns) // 1_000_000)
+        return packets.encode_operations(flight.batch, index, min(remaining_ms, 0xFFFFFFFF), layout)
     assert owner is not None, "a hint is somebody's"
     return packets.encode_sets(flight.batch, index, items.HINT, owner.encode())
 
@@ -93,15 +115,17 @@ class QuorumTracker:
     """Sends batches to their replicas, and counts the replies until each operation has its quorum.
 
     Attributes:
-        view, routes: The layout, who is up, and who coordinates.
-        flying: Batches under way, each with the number of the view that it was routed by; the oldest first.
-        bytes_held: An estimate of the memory that these batches take.
-        asked: The requests without an answer, by their numbers.
-        misrouted: Operations that their coordinator has refused because the layout changes, with their
-            batches. Each counts as an open request until it is routed again.
-        hedge, near_hedge: The usual times of nodes that coordinate for this one, and of near replicas.
+        view, routes: The current layout and live nodes, and the coordinator of each partition.
+        flying: The batches in flight, oldest first, each with the number of the view that routed it.
+        bytes_held: The estimated memory of these batches.
+        asked: The outstanding requests by request number, oldest first.
+        misrouted: (batch, packed indices) of operations that their coordinator rejected during a layout
+            change. Each entry counts as an outstanding request of its batch until it is routed again.
+        hedge, near_hedge: Latency estimates that give the hedge delays: for the coordinators to which this
+            node forwards, and for near replicas.
         selector: Applies the replica selection policy; None without one.
-        standing_in: The buckets whose next write is reported to ``on_stand_in``, because it may skip a site.
+        standing_in: The buckets whose next write may bypass a site, because a fallback site serves its keys.
+            That write is reported to ``on_stand_in``, so that the bypassed replicas are marked as stale.
     """
 
     def __init__(
@@ -150,7 +174,7 @@ class QuorumTracker:
         self._replica_seconds = instruments.replica_seconds
         self._done, self._read_seconds = instruments.done, instruments.read_seconds
         self._write_seconds, self._forwarded = instruments.write_seconds, instruments.forwarded_out
-        # No batch reaches its deadline before this time.
+        # A lower bound of all deadlines in flight, so that most ticks need not look for timeouts.
         self._due_ns = NEVER_NS
         peers.on_batch(Kind.SETS | REPLY, self._on_sets)
         peers.on_batch(Kind.HINTED | REPLY, self._on_sets)
@@ -165,12 +189,12 @@ class QuorumTracker:
         self._relay_sites = routes.relay_sites()
 
     def note_write(self, bucket: bytes) -> None:
-        """Report a write that this node coordinates or forwards, if another site may stand in for it."""
+        """Report a write that this node coordinates or forwards, if a fallback site may be serving it."""
         if bucket in self.standing_in and self.on_stand_in is not None:
             self.on_stand_in(bucket)
 
     def on_tick(self, now_ns: int) -> None:
-        """Ask others for slow reads, and give up overdue requests."""
+        """Hedge slow reads, and time out overdue requests."""
         if self.selector is not None:
             self.selector.drop_answered()
         self.unanswered.hedge_slow_reads(now_ns, () if self.selector is None else self.selector.hedges)
@@ -189,7 +213,11 @@ class QuorumTracker:
     # Send.
 
     def ask(self, flight: Flight, ticket: int) -> None:
-        """Send the shares of a batch whose own write has ``ticket``, and answer the decided runs."""
+        """Send a batch's shares, answer the runs that are already decided, and track the remaining replies.
+
+        Args:
+            ticket: The engine's ticket for the local write; 0 if nothing was stored.
+        """
         sync = self._hint_sync if flight.is_fallback else self._sync
         shares = flight.tally.ask(ticket > 0 and sync.is_awaited and sync.pending(ticket))
         if shares:
@@ -202,71 +230,87 @@ class QuorumTracker:
         batch = flight.batch
         if batch.writes == batch.count:
             flight.stored = None
-        held = 0 if flight.stored is None else len(flight.stored.data)
-        flight.size = batch.used + 2 * len(batch.sets) + len(batch.values) + held + 160 * batch.count
+        stored_bytes = 0 if flight.stored is None else len(flight.stored.data)
+        flight.size = batch.used + 2 * len(batch.sets) + len(batch.values) + stored_bytes + 160 * batch.count
         self.bytes_held += flight.size
         if flight.deadline_ns < self._due_ns:
             self._due_ns = flight.deadline_ns
 
     def _send(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share], ticket: int) -> None:
+        """Send each share as one message, and register it as an outstanding request.
+
+        Args:
+            nodes: Maps the node numbers in ``shares`` to nodes.
+        """
         peers, now_ns = self._peers, flight.started_ns
-        last_what, last_index, payload = -1, b"", b""
-        passed: dict[int, list[Relayed]] | None = None
-        spares = False
+        last_kind, last_index, payload = -1, b"", b""
+        relayed: dict[int, list[Relayed]] | None = None
+        has_spares = False
         if self._has_sites and flight.batch.writes:
-            shares, passed = by_relay(shares, self._relay_sites)
+            shares, relayed = by_relay(shares, self._relay_sites)
             if self.standing_in:
                 for span in flight.batch.spans:
                     self.note_write(span.bucket.name)
-        for at, (what, number, place, sets, index) in enumerate(shares):
-            if what == _MISSING:
+        for position, (share_kind, number, replaced, sets, index) in enumerate(shares):
+            if share_kind == _MISSING:
                 self._missed.keep(flight, nodes[number], index)
                 continue
-            if what == _SPARE:
-                spares = True
+            if share_kind == _SPARE:
+                has_spares = True
                 continue
-            if what == _FORWARD and number == len(nodes):
-                # An answer that comes at once must not end the batch.
+            if share_kind == _FORWARD and number == len(nodes):
+                # The bucket's own protocol runs these operations. If it answers synchronously, that must not
+                # release the batch.
                 flight.open += 1
                 self._run_protocol(flight, index)
                 flight.open -= 1
                 continue
-            if what == _FORWARD and peers.is_silent(nodes[number]):
+            if share_kind == _FORWARD and peers.is_silent(nodes[number]):
                 self.unanswered.hold_back(flight, index)
                 continue
             request = peers.next_request()
             flight.open += 1
-            if what == _DISK:
-                self.asked[request] = ReplicaRequest(flight, what, self._node, None, sets, index, now_ns)
+            if share_kind == _DISK:
+                self.asked[request] = ReplicaRequest(
+                    flight, share_kind, self._node, None, sets, index, now_ns
+                )
                 sync = self._hint_sync if flight.is_fallback else self._sync
                 sync.wait(ticket, partial(self._on_disk, request))
                 continue
-            node, owner = nodes[number], None if place < 0 else nodes[place]
-            # If all nodes hold all keys, each node gets the same payload.
-            if what != last_what or index != last_index or owner is not None:
-                payload = encode_share(flight, what, index, owner, monotonic_ns(self._clock), self._layout)
-                last_what, last_index = what, index
-            self.asked[request] = ReplicaRequest(flight, what, node, owner, sets, index, now_ns)
-            if what == _FORWARD:
+            node, owner = nodes[number], None if replaced < 0 else nodes[replaced]
+            # If all nodes hold all keys, consecutive shares are equal, and their payload is encoded once.
+            if share_kind != last_kind or index != last_index or owner is not None:
+                payload = encode_share(
+                    flight, share_kind, index, owner, monotonic_ns(self._clock), self._layout
+                )
+                last_kind, last_index = share_kind, index
+            self.asked[request] = ReplicaRequest(flight, share_kind, node, owner, sets, index, now_ns)
+            if share_kind == _FORWARD:
                 self._forwarded.value += len(index) // 4
                 if self.selector is not None:
                     self.selector.on_forward(request, self.hedge.patience_ns(node))
-            elif what == _HINT:
+            elif share_kind == _HINT:
                 self._instruments.sloppy.value += len(index) // 4
-            if passed and at in passed:
-                packet, others = pass_on(flight, node, nodes, payload, passed[at], self.asked, peers)
+            if relayed and position in relayed:
+                packet, relayed_requests = pass_on(
+                    flight, node, nodes, payload, relayed[position], self.asked, peers
+                )
                 if not peers.send(node, Kind.SPREAD, request, (packet,)):
-                    self.unanswered.lose_unsent([request, *others])
-            elif what == _FORWARD and flight.options is not None and any(quorums := flight.options.packed()):
+                    self.unanswered.lose_unsent([request, *relayed_requests])
+            elif (
+                share_kind == _FORWARD
+                and flight.options is not None
+                and any(quorums := flight.options.packed())
+            ):
                 if not peers.send(node, Kind.FORWARD_QUORUMS, request, (quorums, payload)):
                     self.unanswered.lose_unsent([request])
-            elif not peers.send(node, _KINDS[what], request, (payload,)):
+            elif not peers.send(node, _KINDS[share_kind], request, (payload,)):
                 self.unanswered.lose_unsent([request])
-        if spares:
+        if has_spares:
             self._defer_far_reads(flight, nodes, shares)
 
     def _defer_far_reads(self, flight: Flight, nodes: Sequence[NodeId], shares: list[Share]) -> None:
-        """Keep the reads for far replicas for as long as the near replicas usually take."""
+        """Hold back the reads for spare replicas for as long as the near replicas usually take to reply."""
         near = [nodes[number] for what, number, *_ in shares if what == quorum.READ]
         patience_ns = max(map(self.near_hedge.patience_ns, near), default=0)
         deferred = [(quorum.READ, *share[1:]) for share in shares if share[0] == quorum.SPARE]
@@ -277,12 +321,16 @@ class QuorumTracker:
         flight.deferred = DeferredReads(flight.started_ns + patience_ns, nodes, deferred)
 
     def send_deferred_reads(self, flight: Flight) -> bool:
-        """Send undecided reads to the far replicas, too; returns whether more answers will come from that."""
+        """Send the deferred reads to the spare replicas, unless all operations are decided.
+
+        Returns:
+            True if reads were sent, and the batch now has outstanding requests.
+        """
         deferred, flight.deferred = flight.deferred, None
         if deferred is None or not flight.tally.waiting:
             return False
         self._instruments.far_reads.value += sum(len(share[4]) // 4 for share in deferred.shares)
-        # A share that cannot be sent is settled at once, and must not end the batch.
+        # A share that cannot be sent fails synchronously, which must not release the batch.
         flight.open += 1
         self._send(flight, deferred.nodes, deferred.shares, 0)
         flight.open -= 1
@@ -291,7 +339,7 @@ class QuorumTracker:
     # Count.
 
     def _answered(self, node: NodeId, number: int) -> ReplicaRequest | None:
-        """Take the request that a node, or the local disk, has answered; None if nobody waits for it."""
+        """Remove and return the request that a node or the local disk has answered; None if it is unknown."""
         request = self.asked.get(number)
         if request is None or request.node != node:
             return None
@@ -304,59 +352,60 @@ class QuorumTracker:
         return request
 
     def _on_disk(self, number: int, error: StorageFailed | None) -> None:
-        """The sync of a local write has ended."""
+        """Count the completed fsync of a local write as this node's acknowledgement, or as its failure."""
         if (request := self._answered(self._node, number)) is None:
             return
-        good = None
+        is_counted = None
         if error is not None:
             request.flight.reasons.append(("this node", str(error)))
-            good = bytes(len(request.index) // 4)
+            is_counted = bytes(len(request.index) // 4)
             if self.view.alone:
-                # A node that is alone has no quorum to miss, so the client is told of the disk.
+                # In a single-node cluster, a quorum error would mislead, so the client gets the disk error.
                 failed = np.frombuffer(request.index, np.int32).tolist()
                 request.flight.batch.errors.update(dict.fromkeys(failed, error))
-        self.settle(request, good)
+        self.settle(request, is_counted)
 
     def _on_sets(self, replies: Replies) -> None:
-        """Count replies to version sets. A reply is empty if the node took all sets."""
+        """Count the acknowledgements of SETS and HINTED. A reply is empty if the node stored all sets."""
         for node, frame in replies:
             if (request := self._answered(node, frame.request)) is not None:
                 payload = frame.payload
                 self.settle(request, self._taken_sets(request, payload) if payload else None)
 
     def _taken_sets(self, request: ReplicaRequest, payload: bytes) -> bytes:
-        """A byte for each set that a node was sent, 1 if the node took it. The other sets become hints."""
+        """Return one byte per version set, which is 1 if the replica stored it. The others become hints."""
         flight, node, count = request.flight, request.node, len(request.index) // 4
         if len(payload) != count:
             log.warning("node %s answered %d sets with %d statuses", node, count, len(payload))
             payload = bytes((replica.INVALID,)) * count
-        good = np.frombuffer(payload, np.uint8) <= replica.KNOWN
-        if not good.all():
+        is_stored = np.frombuffer(payload, np.uint8) <= replica.KNOWN
+        if not is_stored.all():
             flight.reasons.append(refusals.refusal_reason(node, max(payload), self._health))
-            untaken = np.frombuffer(request.index, np.int32)[~good].tobytes()
-            self._missed.keep(flight, request.owner or node, untaken)
-        return good.tobytes()
+            rejected = np.frombuffer(request.index, np.int32)[~is_stored].tobytes()
+            self._missed.keep(flight, request.owner or node, rejected)
+        return is_stored.tobytes()
 
     def _on_reads(self, replies: Replies) -> None:
-        """Count replies to reads. A reply is empty if the node has the same sets."""
+        """Count the replies to READS. A reply is empty if all of the replica's version sets match."""
         for node, frame in replies:
             if (request := self._answered(node, frame.request)) is None:
                 continue
             flight = request.flight
             if flight.deferred is not None:
                 self.near_hedge.observe(node, monotonic_ns(self._clock) - request.sent_ns)
-            good = None
+            is_counted = None
             if (payload := frame.payload) or flight.fetched is not None:
-                # These sets may be much larger than the local ones, and stay until the batch ends.
+                # Account for the reply's version sets. They may be much larger than the local ones, and stay
+                # in memory until the batch ends.
                 flight.size += len(payload)
                 self.bytes_held += len(payload)
-                good = self.differences.learn(request, payload, self.flying)
+                is_counted = self.differences.learn(request, payload, self.flying)
             if request.owner is None:
                 flight.answered.append((node, request.index))
-            self.settle(request, good)
+            self.settle(request, is_counted)
 
     def _on_answers(self, replies: Replies) -> None:
-        """Take the replies to forwarded operations."""
+        """Handle the replies to FORWARD, which contain the results of the forwarded operations."""
         for node, frame in replies:
             if (request := self._answered(node, frame.request)) is None:
                 continue
@@ -367,7 +416,7 @@ class QuorumTracker:
                 self.unanswered.give_up(request, str(error))
 
     def take_answers(self, flight: Flight, node: NodeId, index: bytes, payload: bytes) -> None:
-        """Decide operations by the answers of their coordinator."""
+        """Copy the results from the operations' coordinator into the batch, and mark them as decided."""
         wanted = flight.tally.undecided(index)
         if failures := packets.take_answers(flight.batch, index, payload, wanted):
             index = self._take_failures(flight, node, index, wanted, failures)
@@ -377,9 +426,10 @@ class QuorumTracker:
     def _take_failures(
         self, flight: Flight, node: NodeId, index: bytes, wanted: bytes, failures: bytes
     ) -> bytes:
-        """Give operations the errors of their coordinator, and return those that are decided now.
+        """Copy a coordinator's errors into the batch, and return the packed indices that are now decided.
 
-        Operations that were refused because the layout changes are repeated at the next tick.
+        Operations that were rejected because of a layout change stay undecided, and are retried at the next
+        tick.
         """
         misrouted = refusals.set_forwarded_errors(flight.batch, index, wanted, failures, node)
         if node != self._node:
@@ -390,23 +440,24 @@ class QuorumTracker:
         flight.open += 1
         return array("i", sorted({*memoryview(index).cast("i").tolist()}.difference(misrouted))).tobytes()
 
-    def settle(self, request: ReplicaRequest, good: bytes | None) -> None:
-        """Count the answer of a node, or of the local disk.
+    def settle(self, request: ReplicaRequest, is_counted: bytes | None) -> None:
+        """Count the reply of a node or of the local disk, or its failure, towards the quorums.
 
         Args:
-            good: A byte for each operation, 0 if the answer does not count for it; None counts for all.
+            is_counted: One byte per operation, which is 0 if the reply does not count for it. None means that
+                it counts for all.
         """
         flight = request.flight
         flight.open -= 1
-        runs = flight.tally.settle(request.index, request.sets, good)
-        if good is not None and flight.deferred is not None and 0 in good:
+        runs = flight.tally.settle(request.index, request.sets, is_counted)
+        if is_counted is not None and flight.deferred is not None and 0 in is_counted:
             self.send_deferred_reads(flight)
         self.decide(flight, runs)
 
     # Answer.
 
     def decide(self, flight: Flight, runs: list[int]) -> None:
-        """Answer the runs that are decided now, and end the batch once all nodes have answered."""
+        """Answer newly decided runs. If nothing is outstanding, release the batch and start read repair."""
         if runs:
             self._answer(flight, runs)
         if self._waits(flight) or self.flying.pop(flight, None) is None:
@@ -416,10 +467,11 @@ class QuorumTracker:
             self.differences.repair(flight, self.view)
 
     def _waits(self, flight: Flight) -> bool:
-        """Whether more answers will come. Far replicas are asked if the near ones have not been enough."""
+        """Return True if more replies will come. This sends the deferred reads if they are still needed."""
         return flight.open > 0 or (flight.deferred is not None and self.send_deferred_reads(flight))
 
     def _answer(self, flight: Flight, runs: list[int]) -> None:
+        """Finalize the results and errors of decided runs, record the metrics, and deliver the runs."""
         tally = flight.tally
         missed = tally.missed
         if flight.fetched is not None:
@@ -438,17 +490,17 @@ class QuorumTracker:
                 self._read_seconds.observe(seconds, reads)
             if writes:
                 self._write_seconds.observe(seconds, writes)
-            # Other nodes coordinate, and count, the operations that are still open.
+            # Any operations that remain were forwarded, and their coordinators record them.
             flight.is_counted = True
         self.hand_out(flight, runs)
 
     def hand_out(self, flight: Flight, runs: list[int]) -> None:
-        """Give the answers of some runs to their clients, unless a takeover holds them back."""
+        """Pass the results of some runs to the batch's callback, unless a takeover withholds them."""
         if flight.held_runs is not None:
             flight.held_runs += runs
             return
         try:
             flight.done(flight.batch, runs)
         except Exception:
-            # The replies for other batches come in the same turn, and must not be lost.
+            # Replies for other batches are processed in the same turn, and must not be lost.
             log.exception("the answer to a batch was not taken")

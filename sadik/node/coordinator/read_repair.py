@@ -1,7 +1,8 @@
-"""Reads on which replicas differ (Dynamo 5).
+"""Read repair (Dynamo 5): find the replicas that a read has shown to be stale, and what they lack.
 
-The coordinator learns the differences from the answers, and finds the version sets that each replica lacks.
-``merged_reads.py`` answers the clients from the merge.
+``differences.py`` calls this module. ``learn_differences`` merges each divergent reply into the pending
+batch, and ``merged_reads.py`` answers the clients from the result. When the batch ends, ``find_stale`` lists
+the merged version sets that each replica lacks. A ``ReadRepair`` policy may skip some of these repairs.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class ReadRepair:
     def select(self, repairs: Sequence[Repair]) -> Sequence[Repair]:
         """Return the repairs to perform after a batch of reads. Anti-entropy handles the rest later.
 
-        The node does not ask about tombstones, TTLs, CRDTs, corrupt records or the reads of updates.
+        The policy is not consulted about tombstones, TTLs, CRDTs, corrupt records or the reads of updates.
         """
         return repairs
 
@@ -60,85 +61,102 @@ def learn_differences(
     flight: Flight,
     node: NodeId,
     index: bytes,
-    found: Differences,
+    differences: Differences,
     store: Store,
     instruments: CoordinatorInstruments,
-    underway: int,
+    in_flight_since: int,
 ) -> bytes:
-    """Merge the version sets by which another replica differs into the batch.
+    """Merge the differing version sets in a replica's reply into ``flight.merged``.
 
     Args:
-        instruments: Count the reads that were answered before these sets came.
-        underway: This node's writes from this timestamp on may still be on their way; 0 if none is.
+        index: The packed indices of the reads that the replica was sent.
+        instruments: Counts the stale reads, which were answered before this reply brought newer data.
+        in_flight_since: This node's writes from this timestamp on may not have reached the replica yet; 0 if
+            there are no such writes.
     Returns:
-        A byte for each of the operations ``index``, 1 if the replica's answer counts.
+        One byte per read in ``index``, which is 1 if the reply counts towards its quorum.
     """
-    chosen = np.frombuffer(index, np.int32).tolist()
-    good = bytearray(b"\1") * len(chosen)
+    indices = np.frombuffer(index, np.int32).tolist()
+    is_counted = bytearray(b"\1") * len(indices)
     undecided = flight.tally.undecided(index)
-    theirs = flight.theirs.setdefault(node, {})
-    floors, writers = memoryview(flight.batch.floors).cast("Q"), memoryview(flight.batch.latest).cast("i")
-    for place, status, one in found:
-        i, readable = chosen[place], status != replica.UNREADABLE
-        if not undecided[place] and writers[i] >= 0 and flight.batch.kinds[writers[i]] == columns.ADD:
-            # The sum is fixed once it has its quorum, because later increments may have been answered since.
+    remote_sets = flight.theirs.setdefault(node, {})
+    flushed_at, last_write = (
+        memoryview(flight.batch.floors).cast("Q"),
+        memoryview(flight.batch.latest).cast("i"),
+    )
+    for position, status, remote_set in differences:
+        i, readable = indices[position], status != replica.UNREADABLE
+        if (
+            not undecided[position]
+            and last_write[i] >= 0
+            and flight.batch.kinds[last_write[i]] == columns.ADD
+        ):
+            # Ignore a late reply for an increment. Its sum is final once it has its quorum, because later
+            # increments may have been answered since.
             continue
         try:
             has_copy = i not in (flight.fetched or ())
             if (
                 readable
                 and has_copy
-                and _is_in_step(one, flight.before(i), store, flight.applied_at, underway)
+                and _is_in_step(remote_set, flight.before(i), store, flight.applied_at, in_flight_since)
             ):
                 continue
             known = flight.merged.get(i) or flight.after(i)
-            merged = versions.merge(known, one)
+            merged = versions.merge(known, remote_set)
         except SadikError as error:
             log.warning("node %s sent a version set that cannot be merged: %s", node, error)
             readable = False
         else:
-            if not undecided[place] and _proves_stale(flight, i, one, known):
+            if not undecided[position] and _proves_stale(flight, i, remote_set, known):
                 instruments.stale_reads.value += 1
-            # The other replica may have told of a flush since this node has read its own set.
-            if merged != known or (known and flight.bucket(i).floor > floors[i]):
+            # The result also changes if this node has learned of a flush since it read its own version set,
+            # possibly from this replica.
+            if merged != known or (known and flight.bucket(i).floor > flushed_at[i]):
                 flight.merged[i] = merged
-                # A write that follows the read must have a higher stamp.
-                if (stamp := versions.stamp_max(one)) <= store.hybrid.limit():
+                # Advance the hybrid clock, because a write that follows the read needs a higher timestamp.
+                if (stamp := versions.stamp_max(remote_set)) <= store.hybrid.limit():
                     store.hybrid.advance(stamp)
-        theirs[i] = one if readable else None
-        good[place] = readable
-    if not all(good):
+        remote_sets[i] = remote_set if readable else None
+        is_counted[position] = readable
+    if not all(is_counted):
         flight.reasons.append((node, "cannot read its record"))
-    return bytes(good)
+    return bytes(is_counted)
 
 
-def _is_in_step(one: bytes, before: bytes, store: Store, began: int, underway: int) -> bool:
-    """True if a replica differs only by recent writes of this node.
+def _is_in_step(
+    remote_set: bytes, before: bytes, store: Store, applied_at: int, in_flight_since: int
+) -> bool:
+    """Return True if a replica differs only by recent writes of this node, so that it can be ignored.
 
-    The replica may have writes from the stamp ``began`` on, which are later than the read. A merge with them
-    would tell two clients the same sum. Or the replica lacks writes that are under way, and needs no repair.
+    The replica may be ahead by writes from ``applied_at`` on, which came after the read. Merging them would
+    give two clients the same counter value. Or it may be behind by writes that are still in flight, and then
+    it needs no repair.
+
+    Args:
+        before: The local version set before the batch.
     """
     actor, reach = store.actor, stamp_at(store.backdating.reach_ms)
-    if (before or began) and typed.is_ahead(one, before, actor, began, reach):
+    if (before or applied_at) and typed.is_ahead(remote_set, before, actor, applied_at, reach):
         return True
-    is_behind = underway > 0 and typed.is_ahead(before, one, actor, underway, reach)
-    return is_behind and versions.merge(before, one) == before
+    is_behind = in_flight_since > 0 and typed.is_ahead(before, remote_set, actor, in_flight_since, reach)
+    return is_behind and versions.merge(before, remote_set) == before
 
 
 def _proves_stale(flight: Flight, i: int, late: bytes, known: bytes) -> bool:
-    """Whether a late answer is the first to prove a read stale.
+    """Return True if a reply that arrived after the quorum is the first to prove a read stale.
 
-    It does so by a write that is newer than the read's result, and older than the read.
+    The proof is a write that is newer than the read's result, but older than the read itself.
 
-    Each writer's version counts by itself, so a write that began after the read hides no earlier one.
-    Increments prove nothing, because their dots are backdated.
+    Each actor's vector clock entry is checked separately, so a write that began after the read does not mask
+    an earlier write of another actor. Increments prove nothing, because their dots are backdated.
     """
     if flight.shown is None:
         flight.shown = {}
-    shown = flight.shown.setdefault(i, known)
-    if shown is None or not late:
+    returned = flight.shown.setdefault(i, known)
+    if returned is None or not late:
         return False
-    newest = versions.stamp_max(shown) if shown else 0
+    newest = versions.stamp_max(returned) if returned else 0
     entries, values = versions.decode(late)
     series = {value.actor for value in values if value.kind == typed.TOTAL}
     if not any(newest < stamp < flight.applied_at for actor, stamp in entries if actor not in series):
@@ -154,10 +172,10 @@ def find_stale(
     now_ms: int,
     policy: PolicyGuard | None = None,
 ) -> tuple[list[Item], dict[NodeId, list[Item]]]:
-    """Return the merged sets that this node lacks, and those that each answering replica lacks.
+    """Return the merged version sets that this node lacks, and by node those that other replicas lack.
 
     Args:
-        repaired: Counts the repairs by their cause.
+        repaired: The counters of repairs, by cause.
         policy: The node's ``ReadRepair``.
     """
     stale: dict[NodeId, list[Item]] = {}
@@ -172,6 +190,7 @@ def find_stale(
 
 
 def _selected(policy: PolicyGuard, flight: Flight, copies: list[_StaleCopy]) -> list[_StaleCopy]:
+    """Remove the repairs that the policy declines. It is offered only those that are safe to skip."""
     optional: dict[_StaleCopy, Repair] = {}
     for copy in copies:
         bucket, (_, name, merged) = flight.bucket(copy.operation), copy.item
@@ -199,42 +218,44 @@ def _may_delete(merged: bytes) -> bool:
 
 
 def _stale_copies(flight: Flight, view: View, now_ms: int) -> Iterator[_StaleCopy]:
-    batch, writers = flight.batch, memoryview(flight.batch.latest).cast("i")
+    """Yield each copy that differs from the merged version set, on this node and on those that replied."""
+    batch, last_write = flight.batch, memoryview(flight.batch.latest).cast("i")
     answered = [(node, set(np.frombuffer(index, np.int32).tolist())) for node, index in flight.answered]
-    # All reads of one key are about the same set, and a pipeline of INCR has many such reads.
-    done: set[tuple[bytes, bytes | None]] = set()
-    for i in sorted({i for theirs in flight.theirs.values() for i in theirs}):
+    # Repair each record once, although a pipeline of INCR has many reads of it.
+    handled: set[tuple[bytes, bytes | None]] = set()
+    for i in sorted({i for remote_sets in flight.theirs.values() for i in remote_sets}):
         digest = batch.digest(i)
-        place = digest, flight.merged.get(i)
-        if place in done or (writers[i] >= 0 and batch.status[writers[i]] == columns.OK):
-            # Beside a write, replicas mostly differ by concurrent writes. Their coordinators send those.
+        repair_key = digest, flight.merged.get(i)
+        if repair_key in handled or (last_write[i] >= 0 and batch.status[last_write[i]] == columns.OK):
+            # If the batch also wrote the key, replicas mostly differ by concurrent writes, which the
+            # coordinators of those writes will deliver.
             continue
-        done.add(place)
+        handled.add(repair_key)
         base = flight.after(i)
         merged = flight.merged.get(i, base)
         if not merged:
             continue
         item = (digest, batch.name(i), merged)
-        wanted = versions.fingerprint(digest, merged)
+        fingerprint = versions.fingerprint(digest, merged)
         bucket = flight.bucket(i)
-        is_past = is_flushed_or_expired(merged, bucket.floor, now_ms)
-        # This node keeps a copy only if it is a primary. Another copy would miss all later writes.
+        is_obsolete = is_flushed_or_expired(merged, bucket.floor, now_ms)
+        # Repair the local copy only on a primary. A copy on another node would miss all later writes.
         targets = view.targets(bucket.properties.n, bucket.name)
         primaries = targets.primaries[view.partition_of(digest)]
-        if not is_past and view.me in primaries and versions.fingerprint(digest, base) != wanted:
+        if not is_obsolete and view.me in primaries and versions.fingerprint(digest, base) != fingerprint:
             yield _StaleCopy(i, view.nodes[view.me], item, "own")
         for node, asked in answered:
             if i not in asked:
                 continue
-            theirs = flight.theirs.get(node, {}).get(i, base)
-            if theirs is None:
+            remote_set = flight.theirs.get(node, {}).get(i, base)
+            if remote_set is None:
                 yield _StaleCopy(i, node, item, "unreadable")
-            elif not is_past and versions.fingerprint(digest, theirs) != wanted:
-                yield _StaleCopy(i, node, item, "stale" if theirs else "missing")
+            elif not is_obsolete and versions.fingerprint(digest, remote_set) != fingerprint:
+                yield _StaleCopy(i, node, item, "stale" if remote_set else "missing")
 
 
 def repair_own(store: Store, items: Sequence[Item]) -> bool:
-    """Merge the sets of other replicas into the local replica; True if the replica has taken all of them."""
+    """Merge other replicas' version sets into the local replica. Returns True if it accepted them all."""
     try:
         return max(store.merge_items(items)) <= replica.KNOWN
     except StorageError as error:
