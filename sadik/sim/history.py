@@ -1,6 +1,7 @@
-"""The records of a run: requests and replies, faults, and the final state of the nodes.
+"""The history of a simulated or real run: requests and replies, faults, and the nodes' final state.
 
-The simulator and the tests of real processes write the same records. ``sadik.sim.checkers`` judges them.
+The simulator and the tests of real processes write the same records, and ``sadik.sim.checkers`` checks them.
+The names of the records and their fields are stored in run files, so they must not change.
 
 A history is one ``Setup``, any number of records of the other classes in any order, and at most one ``End``.
 Each record is one line of JSON, such as ``["Operation", {...}]``, so an aborted run leaves a readable file.
@@ -32,7 +33,7 @@ from sadik.sim.inner_records import Suspicion as Suspicion
 NEVER: Final = -1
 
 Dot = tuple[int, int]
-"""The name of one write event: (actor, stamp)."""
+"""The identity of one write: (actor, timestamp)."""
 
 Kind = Literal["read", "write", "blind", "queued", "delete", "blind_delete", "expire", "update"]
 Outcome = Literal["done", "refused", "unknown"]
@@ -61,11 +62,11 @@ class Setup:
         answer_within_ms: The time in which requests must succeed again after healing or a full disk.
         detect_within_ms: The time in which a silent node must be suspected; 0 turns the check off.
         false_suspicions_max: The allowed number of suspicions of healthy nodes.
-        forgets: Whether nodes may forget deletes during the run.
+        forgets: Whether nodes may purge tombstones during the run.
         sites: The site of each of ``nodes``; empty for one site.
         clients: The names of clients by their numbers, if they have any.
         title: A short description of the run.
-        bug: The name of the planted bug.
+        bug: The name of the bug that was planted for mutation testing; empty for none.
     """
 
     seed: int = 0
@@ -126,8 +127,8 @@ class Operation:
         context: The received context. It is empty after a write that left siblings.
         values: The values that a read received; at most one if ``newest_only`` (GET).
         dots: The dots of a write, one for each time that it was applied; empty if unknown.
-        covered: The versions that a blind write's coordinator held, as (actor, highest stamp); None if
-            unknown.
+        covered: The vector clock that a blind write's coordinator held, as (actor, highest timestamp); None
+            if unknown.
         r, w, pr, pw: The request's quorums; 0 for the bucket's.
         primaries, fallbacks: The nodes that had a write in their data, or only as a hint, when it was
             acknowledged. Both are empty if unknown.
@@ -185,7 +186,7 @@ class Operation:
 
     @property
     def builds(self) -> bool:
-        """Whether the write derives its value from the stored one."""
+        """Whether the write is a read-modify-write, which derives its value from the stored one."""
         return self.kind in ("update", "expire")
 
 
@@ -236,10 +237,10 @@ class Fault:
 
 @dataclass(slots=True)
 class Run:
-    """One run of a node, from its start to its end.
+    """One lifetime of a node's process, from its start until it stops or crashes.
 
     Attributes:
-        actors: The actors under which the run made dots.
+        actors: The actor ids under which the process issued dots.
         member: Whether the cluster accepted the run. It must refuse a second live node with the same id.
     """
 
@@ -272,7 +273,7 @@ class LayoutChange:
 
 @dataclass(slots=True)
 class Removed:
-    """A node has left the cluster for good."""
+    """A node has left the cluster permanently."""
 
     node: str
     at_ms: float
@@ -292,7 +293,7 @@ class StoredSet:
     """The version set of one key at one node.
 
     Attributes:
-        entries: The set's clock, as (actor, highest stamp), sorted by actor.
+        entries: The set's vector clock, as (actor, highest timestamp), sorted by actor.
         encoded: The set's bytes; empty if only its parts are known.
         readable: False for an unreadable record, whose other fields are empty.
     """
@@ -318,12 +319,12 @@ class StoredSet:
             tuple(entries),
             tuple(
                 StoredValue(
-                    (one.actor, one.stamp),
-                    bytes(one.payload),
-                    bool(one.flags & versions.TOMBSTONE),
-                    0 if one.flags and one.kind == typed.EXPIRED else one.expires_at_ms,
+                    (value.actor, value.stamp),
+                    bytes(value.payload),
+                    bool(value.flags & versions.TOMBSTONE),
+                    0 if value.flags and value.kind == typed.EXPIRED else value.expires_at_ms,
                 )
-                for one in values
+                for value in values
             ),
             bytes(encoded),
         )
@@ -333,13 +334,13 @@ class StoredSet:
 
         Args:
             now_ms: Values that expire by this time count as expired.
-            forgets: Leave out tombstones, because each node forgets them at its own time.
+            forgets: Leave out tombstones, because each node purges them at its own time.
         """
-        values = [one for one in self.values if not (forgets and one.tombstone)]
-        live = [one for one in values if not 0 <= one.expires_at_ms <= now_ms]
+        values = [value for value in self.values if not (forgets and value.tombstone)]
+        live = [value for value in values if not 0 <= value.expires_at_ms <= now_ms]
         if not live:
             return ()
-        newest = max(values, key=lambda one: one.dot[::-1])
+        newest = max(values, key=lambda value: value.dot[::-1])
         hiding = [] if newest in live else [StoredValue(newest.dot, b"", True, 0)]
         return tuple(sorted([*live, *hiding]))
 
@@ -364,7 +365,7 @@ class Recovery:
 
 @dataclass(slots=True)
 class Phase:
-    """A period after the faults, in which the checkers demand more.
+    """A period after the faults, in which the checkers demand stronger guarantees.
 
     Attributes:
         name: In ``core`` only ``nodes`` live. They are healthy, and have a quorum of each key's primaries. In
@@ -388,7 +389,13 @@ class Hints(NamedTuple):
 
 
 class Root(NamedTuple):
-    """A Merkle root as the node has ``kept`` it, and as ``rebuilt`` from disk (-1 if not rebuilt)."""
+    """A partition's Merkle root, both as maintained incrementally and as rebuilt from disk.
+
+    Attributes:
+        place: A label that identifies the tree in reports.
+        kept: The root that the node has maintained.
+        rebuilt: The root that was rebuilt from the data; -1 if it was not rebuilt.
+    """
 
     place: str
     kept: int
@@ -441,7 +448,7 @@ class End:
         nodes: The live nodes, sorted by name.
         owners, partitions: The final primaries of each key, and of each partition.
         placements: All layouts of the run; may be empty if the layout never changed.
-        flushed_ms: The time of the newest flush stamp at any node; -1 if unknown.
+        flushed_ms: The time of the newest flush timestamp at any node; -1 if unknown.
     """
 
     healed_ms: float
@@ -477,7 +484,7 @@ Record = (
     | Holding
     | End
 )
-_RECORD_NAMES: Final[dict[type[Record], str]] = {one: one.__name__ for one in get_args(Record)} | {
+_RECORD_NAMES: Final[dict[type[Record], str]] = {kind: kind.__name__ for kind in get_args(Record)} | {
     TypedRequest: "Change"
 }
 RECORD_CLASSES: Final = {name: kind for kind, name in _RECORD_NAMES.items()}
@@ -521,8 +528,8 @@ class History:
     def records(self) -> Iterator[Record]:
         """Yield all records, ``setup`` first and ``end`` last."""
         yield self.setup
-        for place in _LIST_NAMES.values():
-            yield from getattr(self, place)
+        for list_name in _LIST_NAMES.values():
+            yield from getattr(self, list_name)
         if self.end is not None:
             yield self.end
 

@@ -12,7 +12,7 @@ class Message:
     Attributes:
         kind: The frame's, such as ``SETS`` or ``SETS reply``; ``request`` or ``answer`` for a client.
         size: Bytes of the payload, before compression.
-        keys, text: Its keys and its content, shortened for people.
+        keys, text: Its keys and its content, abbreviated for display.
         arrived_ms: When the receiver got the last byte; -1 if it never did.
     """
 
@@ -32,7 +32,7 @@ class Holding:
 
     Attributes:
         values: The values without tombstones. Several values are siblings.
-        text: The clock and the values, shortened for people.
+        text: The vector clock and the values, abbreviated for display.
     """
 
     node: str
@@ -44,10 +44,10 @@ class Holding:
 
 @dataclass(slots=True)
 class Suspicion:
-    """A period in which the node ``by`` had no link to ``node``, and took it for down.
+    """A period in which the node ``by`` had no link to ``node``, and considered it down.
 
     Attributes:
-        counted_ms: When ``by`` had ``node`` as up in its view again, after gossip over the new link.
+        counted_ms: When ``by`` considered ``node`` up again, after gossip over the new link.
     """
 
     by: str

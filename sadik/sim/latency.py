@@ -1,7 +1,8 @@
 """Latency distributions for links and disks.
 
-A distribution turns *chances*, uniform numbers in [0, 1), into milliseconds. So a model and the simulated
-network can use the same object: one draws a million times at once, and the other one by one.
+A distribution is given by its inverse CDF, which maps uniform numbers in [0, 1), called ``chances``, to
+milliseconds. So an analytical model and the simulated network can use the same object: the model draws a
+million samples at once, and the network one by one.
 """
 
 from __future__ import annotations
@@ -110,8 +111,8 @@ class Measured:
             raise InvalidRequest("measured times are needed, none of them negative")
 
     def times_ms(self, chances: Times) -> Times:
-        places = chances * (self._sorted.size - 1)
-        return np.interp(places, np.arange(self._sorted.size), self._sorted)
+        positions = chances * (self._sorted.size - 1)
+        return np.interp(positions, np.arange(self._sorted.size), self._sorted)
 
 
 class Draws:

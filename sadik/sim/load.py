@@ -1,7 +1,8 @@
 """The clients of a ``Testbed``, which measure the latency and staleness of their requests.
 
-Requests are due at times that do not depend on the answers, and each is sent when it is due. A connection has
-one request at a time, so a client whose connection is busy takes another one from a pool.
+The load is open-loop, which avoids coordinated omission: requests are due at times that do not depend on the
+replies, and each is sent when it is due. A connection has one request at a time, so a client whose connection
+is busy borrows another one from a pool.
 """
 
 from __future__ import annotations
@@ -98,17 +99,17 @@ class Answers:
 
     def by_node(self) -> dict[str, Answers]:
         """Group the requests by the node that was asked. The groups have no counts of siblings."""
-        found: dict[str, Answers] = defaultdict(Answers)
+        groups: dict[str, Answers] = defaultdict(Answers)
         for sample in self.samples:
-            found[sample.node].note(sample)
-        return dict(sorted(found.items()))
+            groups[sample.node].note(sample)
+        return dict(sorted(groups.items()))
 
     def over_time(self, step_s: float) -> dict[float, Answers]:
         """Group the requests into intervals of ``step_s``, by due time. Siblings are not counted."""
-        found: dict[float, Answers] = defaultdict(Answers)
+        groups: dict[float, Answers] = defaultdict(Answers)
         for sample in self.samples:
-            found[round(sample.due_s // step_s * step_s, 9)].note(sample)
-        return dict(sorted(found.items()))
+            groups[round(sample.due_s // step_s * step_s, 9)].note(sample)
+        return dict(sorted(groups.items()))
 
     def add(self, others: Answers) -> None:
         """Add the requests of another load."""
@@ -198,7 +199,7 @@ class Journal:
             return
         if isinstance(reply, list):
             shown = read_reply(reply)
-            operation.values = tuple(Seen(one.value) for one in shown.siblings)
+            operation.values = tuple(Seen(sibling.value) for sibling in shown.siblings)
             operation.context = shown.context
         else:
             operation.newest_only = True
@@ -222,7 +223,7 @@ class Client:
         addresses: Sequence[Address],
         bucket: bytes,
         ledger: Ledger,
-        told: Load,
+        measured: Load,
         *,
         routed: RoutedClient | None = None,
         nodes: Mapping[str, str] | None = None,
@@ -233,7 +234,7 @@ class Client:
         self._addresses = list(addresses)
         self._bucket = bucket
         self._ledger = ledger
-        self._measured = told
+        self._measured = measured
         self._routed = routed
         self._journal = journal
         self._nodes = nodes or {}
@@ -263,9 +264,9 @@ class Client:
         rate: Rate | None = None,
         pool: Pool | None = None,
     ) -> None:
-        """Call ``act`` at random times, ``per_s`` times a second on average. ``rate`` scales that down.
+        """Call ``act`` at Poisson times, ``per_s`` times per second on average. ``rate`` scales that down.
 
-        No act waits for an earlier one.
+        No call waits for an earlier one.
 
         Args:
             pool: The pool of this client. It lends another client while this one is busy.
@@ -337,13 +338,15 @@ class Client:
         latest_s, began_s = self._ledger.latest_s(key), self._loop.now_s
 
         def lag(reply: object) -> Lag | None:
-            return self._lag(key, [one.value for one in read_reply(reply).siblings], latest_s, began_s)
+            return self._lag(
+                key, [sibling.value for sibling in read_reply(reply).siblings], latest_s, began_s
+            )
 
         if isinstance(reply := await self.ask(key, b"SADIK.GET", key, lag=lag), ErrorReply | Lost):
             return None
         shown = read_reply(reply)
         if len(shown.siblings) > 1 and self._policy is not None and self._policy.resolves(shown.siblings):
-            await self.put(key, shown.context, max(len(one.value) for one in shown.siblings))
+            await self.put(key, shown.context, max(len(sibling.value) for sibling in shown.siblings))
         return shown
 
     async def put(self, key: bytes, context: bytes, bytes_min: int = 100) -> bool:
@@ -397,7 +400,7 @@ class Client:
         return reply
 
     def _begin_commands(self, commands: Sequence[Sequence[bytes]]) -> Answers:
-        """Mark the keys that arbitrary commands write as untracked. Returns the side that counts them."""
+        """Mark the keys that arbitrary commands write as untracked. Returns the read or write statistics."""
         writes = [words for words in commands if not _is_read(words)]
         for words in writes:
             if (command := COMMANDS.get(words[0].lower())) and command.arity_fits(len(words)):
@@ -415,8 +418,8 @@ class Client:
             if isinstance(reply, Lost):
                 self._addresses.append(self._addresses.pop(0))
         else:
-            place = digest.address_digest(self._bucket, key)
-            request = RoutedRequest(place, encode(words), writes=not _is_read(words), key=key)
+            key_digest = digest.address_digest(self._bucket, key)
+            request = RoutedRequest(key_digest, encode(words), writes=not _is_read(words), key=key)
             if words[0] == b"SADIK.PUT" and words[2]:
                 request.hint = decode_hint(words[2])
             if after:
@@ -468,15 +471,15 @@ class Client:
         return await wait_for_reply(connection, connection.ask(encode(words)), PATIENCE_S)
 
     async def _connect(self, address: Address) -> Connection | Lost:
-        found = self._connections.get(address)
-        if found is None or found.closed:
+        connection = self._connections.get(address)
+        if connection is None or connection.closed:
             greeting = Greeting(self._bucket, None)
             try:
-                found = await Connection.open(address, greeting, _LIMITS, lambda one: None)
+                connection = await Connection.open(address, greeting, _LIMITS, lambda closed: None)
             except NotReached as error:
                 return Lost(str(error), sent=False)
-            self._connections[address] = found
-        return found
+            self._connections[address] = connection
+        return connection
 
 
 def _is_read(words: Sequence[bytes]) -> bool:
@@ -487,8 +490,8 @@ def _is_read(words: Sequence[bytes]) -> bool:
 class Pool:
     """Idle clients of one node, as an application keeps them in a pool of connections.
 
-    The pool opens a spare client when it lends its last one. So a request waits for a new connection only
-    in a burst, or if the node stands still. That wait counts as latency.
+    The pool opens a spare client when it lends its last one. So a request waits for a new connection only in
+    a burst, or if the node hangs. That wait counts as latency.
     """
 
     def __init__(self, clients: Iterable[Client]) -> None:
@@ -496,11 +499,11 @@ class Pool:
         self._spare: asyncio.Future[None] | None = None
 
     async def open(self, per_s: float) -> None:
-        """Connect the clients, and enough spare ones for ``per_s`` requests a second."""
+        """Connect the clients, and enough spare ones for ``per_s`` requests per second."""
         loop, first = asyncio.get_running_loop(), next(iter(self._idle))
         began_s = loop.time()
-        await asyncio.gather(*(one.open() for one in self._idle))
-        # If an attempt has timed out, its time says nothing about the distance.
+        await asyncio.gather(*(client.open() for client in self._idle))
+        # If an attempt has timed out, its duration says nothing about the RTT.
         if (took_s := loop.time() - began_s) < PATIENCE_S:
             wanted = min(int(_POOL_FACTOR * per_s * took_s), _SPARES_MAX)
             await asyncio.gather(*(self._open(first.twin()) for _ in range(wanted - len(self._idle))))

@@ -1,4 +1,4 @@
-"""Draws the buckets of a trial."""
+"""Randomly generates the buckets of a trial, and assigns workloads to them."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ def draw_buckets(rng: random.Random, workloads: Sequence[str], prefix: str = "ap
 
 
 def _draw_bucket(rng: random.Random, name: str, group: list[str]) -> BucketPlan:
-    workloads = [WORKLOADS[one] for one in group]
+    workloads = [WORKLOADS[member] for member in group]
     placements = [rng.choice(("slots", "slots", "slots", "tags", "together")), "slots", "tags", "together"]
-    if not any(one.needs_tags for one in workloads):
+    if not any(workload.needs_tags for workload in workloads):
         placements.insert(rng.choice((0, 1)), "spread")
     properties = dict(rng.choice(_COMMON_OPTIONS))
     if placements[0] == "together" and rng.random() < 0.3:
         properties["partition"] = rng.randrange(16)
-    needs_siblings = any(one.needs_siblings for one in workloads)
-    is_cache = any(one.evicts for one in workloads) or rng.random() < _CACHE_SHARE
+    needs_siblings = any(workload.needs_siblings for workload in workloads)
+    is_cache = any(workload.evicts for workload in workloads) or rng.random() < _CACHE_SHARE
     is_exact = not (is_cache or needs_siblings) and rng.random() < _EXACT_SHARE
     properties |= {"consistent": True} if is_exact else rng.choice(_PLAIN_OPTIONS)
     if needs_siblings:
@@ -63,7 +63,7 @@ def _draw_bucket(rng: random.Random, name: str, group: list[str]) -> BucketPlan:
         properties |= {"evict": True, "eviction": policy, "bytes_max": rng.choice(_CACHE_BYTES)}
         # One workload keeps the cache full, and another moves keys in and out of a volatile policy's reach.
         group = [*group, "cache", *["drafts"] * policy.startswith("volatile")]
-    elif all(one.needs_siblings for one in workloads) and rng.random() < 0.5:
+    elif all(workload.needs_siblings for workload in workloads) and rng.random() < 0.5:
         # The other workloads expect GET to return the newest sibling.
         properties["resolver"] = "oldest"
     return BucketPlan(name, tuple(dict.fromkeys(group)), tuple(dict.fromkeys(placements)), properties)

@@ -1,4 +1,4 @@
-"""The record of one request, which the checkers read."""
+"""The record of one client request of a trial, which the workloads' checks read."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ class Call:
 
     Attributes:
         reply: The reply, with ``str`` for all texts. It is valid only if the call is done.
-        is_unread: The client sent the command and closed the connection during one pause of the node. The
-            node can see that the client has left, so it must not run the command.
+        is_unread: Whether the client sent the command and closed the connection during one pause of the node.
+            The node can see that the client has disconnected, so it must not run the command.
         has_stray_attempt: An earlier attempt of this retried command may still take effect.
     """
 

@@ -1,4 +1,4 @@
-"""Runs the trials of many seeds, and makes the plan of a failed trial smaller."""
+"""Runs the trials of many seeds, and shrinks the plan of a failed trial to a minimal one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ class Summary:
     """The verdicts of a campaign, added up.
 
     Attributes:
-        counted: For each law that Sadik does not keep yet, the number of seeds that break it.
+        counted: For each law with tolerated breaches (``Verdict.counted``), the number of seeds that have
+            one.
         examples: For each of these laws, the first seed and its finding.
     """
 
@@ -65,7 +66,7 @@ def _crash_verdict(seed: int, error: Exception) -> Verdict:
 
 
 def shrink(plan: TrialPlan, run: Callable[[TrialPlan], Verdict] = simulate) -> TrialPlan:
-    """Leave out parts of a plan for as long as it breaks the law that it broke first."""
+    """Remove parts of a plan for as long as it still violates the law that it violated first."""
     return _TrialShrinker(plan, run=run).shrink()
 
 

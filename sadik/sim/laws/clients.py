@@ -20,7 +20,7 @@ from sadik.sim.laws.calls import Call, Word, Words
 from sadik.sim.laws.trial import Trial
 
 PATIENCE_BEATS: Final = 4
-"""A patient client waits this long for a reply, which is longer than the time limit of a node."""
+"""The default reply timeout of a client, in beats. It is longer than a node's request timeout."""
 _IMPATIENT_BEATS: Final = 0.5
 _IMPATIENT_ROUND_TRIPS: Final = 6
 _BACKOFF_S: Final = 0.02
@@ -34,7 +34,7 @@ def as_text(reply: object) -> Any:
     if isinstance(reply, bytes):
         return reply.decode("latin-1")
     if isinstance(reply, list):
-        return [as_text(one) for one in reply]
+        return [as_text(element) for element in reply]
     if isinstance(reply, dict):
         return {as_text(name): as_text(value) for name, value in reply.items()}
     return reply
@@ -45,7 +45,7 @@ def _encoded(words: Words) -> bytes:
 
 
 class _Connection(Connection):
-    """Ends with a FIN, as client libraries do, so the node still receives all that was sent."""
+    """A connection that closes with a FIN, as client libraries do, so the node gets all that was sent."""
 
     def abort(self, reason: str) -> None:
         if self._transport is not None:
@@ -59,7 +59,7 @@ class Client:
     Args:
         is_impatient: Whether it times out before the node does.
         login: The user and the password; by default those of the operator.
-        on_push: Takes the messages that nodes send without a request.
+        on_push: Called with each push message, which a node sends without a request.
         on_closed: Called when a connection has ended.
 
     Attributes:
@@ -92,18 +92,21 @@ class Client:
         return (await self.pipeline([words], node))[0]
 
     async def retry(self, *words: Word) -> Call:
-        """Send an idempotent command to one node after another until it is done. Returns one call for all."""
+        """Send an idempotent command to one node after another until it succeeds.
+
+        Returns a single ``Call`` that spans all attempts which were not refused.
+        """
         attempts: list[Call] = []
         for node in self._draw_nodes():
             attempts.append(await self(*words, node=node))
             if attempts[-1].done:
                 break
-        *earlier, call = [one for one in attempts if not one.refused] or attempts[-1:]
+        *earlier, call = [attempt for attempt in attempts if not attempt.refused] or attempts[-1:]
         if earlier:
             self._trial.verdict.counts["retried commands"] += 1
             call.start_ms = earlier[0].start_ms
-            call.node = " then ".join(one.node for one in (*earlier, call))
-            call.has_stray_attempt = any(one.may_run_late for one in earlier)
+            call.node = " then ".join(attempt.node for attempt in (*earlier, call))
+            call.has_stray_attempt = any(attempt.may_run_late for attempt in earlier)
         return call
 
     async def insist(self, *words: Word, node: str = "") -> Call:
@@ -145,7 +148,7 @@ class Client:
             self._end(call, await wait_for_reply(connection, pending, self._timeout_s()))
         if any(call.reply == TIMED_OUT.reason for call in calls):
             await asyncio.sleep(_BACKOFF_S)
-            # A lone node keeps the order of its input, so it may run the commands, as Redis does.
+            # A single node processes its input in order, so it may run the commands, as Redis does.
             for call in calls:
                 call.is_unread = trial.plan.nodes > 1 and trial.paused[node].is_open_since(call.start_ms)
         return calls

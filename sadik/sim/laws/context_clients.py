@@ -27,7 +27,10 @@ class HttpClient(Client):
 
 
 class PythonClient(Client):
-    """Chooses its nodes itself. It must not hide stale reads from the checkers, so it is not monotonic."""
+    """A trial client that uses the Python client library, which chooses the nodes itself.
+
+    It must not hide stale reads from the checkers, so its session is not monotonic.
+    """
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)

@@ -1,4 +1,4 @@
-"""Draws the plan of a trial from a seed.
+"""Randomly generates the plan of a trial from a seed.
 
 Each trial has only some workloads and some kinds of acts (swarm testing), because all of them together would
 keep the cluster down, and hide bugs.
@@ -43,7 +43,7 @@ _LINKS_MS: Final = (0, 0, 0, 2, 20, 20, 100, 100)
 _COLD_READS_MS: Final = (0, 0, 0, 0, 0, 0, 1, 10)
 _SKEWS_MS: Final = (0, 0, 0, 20, 200, 400)
 _FORGETTING_S: Final = 200.0
-"""Nodes with the shipped intervals forget a delete within this time."""
+"""Nodes with the default intervals purge a tombstone within this time."""
 _PROTOCOLS: Final = {
     "takeover": 3,
     "conversion": 4,
@@ -53,7 +53,7 @@ _PROTOCOLS: Final = {
     "refill": 2,
     "proof": 5,
 }
-"""The weight of each protocol as the aim of a fault, in the trials in which it can run."""
+"""The weight of each protocol as the target of an aimed fault, in the trials in which it can run."""
 _CAUSES: Final = {
     "takeover": ("pause", "isolate", "stop"),
     "takeover conflicts": ("isolate",),
@@ -64,7 +64,7 @@ _CAUSES: Final = {
     "refill copy": ("wipe", "join", "replace"),
     "proof": ("repair",),
 }
-"""The acts that bring about a protocol or one of its steps. The workloads cause the others."""
+"""The acts that trigger a protocol or one of its steps. The workloads trigger the others."""
 _SENSITIVE_WORKLOADS: Final = {
     "pause": "orders",
     "isolate": "flushes",
@@ -72,7 +72,7 @@ _SENSITIVE_WORKLOADS: Final = {
     "rolling_restart": "sessions",
     "update write": "journals",
 }
-"""The workload that best shows the harm of an act, or of a fault at a step. Most such trials get it."""
+"""The workload that best exposes the damage of an act or aimed fault. Most such trials include it."""
 
 
 def draw_trial(seed: int) -> TrialPlan:
@@ -84,7 +84,7 @@ def draw_trial(seed: int) -> TrialPlan:
     workloads = list(dict.fromkeys(rng.choices(names, weights, k=rng.choice((1, 1, 2, 2, 2, 4)))))
     waits_long = has_shipped_times and rng.random() < 0.06
     nodes = rng.choice(_NODES)
-    # This generator leaves the other trials as they are.
+    # A separate generator, so that these draws do not change the other trials.
     of_sites = random.Random(f"sites {seed}")
     shape = of_sites.choice(SHAPES) if of_sites.random() < _ACROSS_SITES else None
     plan = TrialPlan(
@@ -132,7 +132,7 @@ def draw_trial(seed: int) -> TrialPlan:
 
 
 def _focused(rng: random.Random, plan: TrialPlan) -> TrialPlan:
-    """A trial with default settings, one act and its sensitive workload. Other parts would mask its harm."""
+    """A trial with default settings, one act and its sensitive workload. More would mask the damage."""
     fault = rng.choice([*_SENSITIVE_WORKLOADS])
     bucket = BucketPlan("app", (_SENSITIVE_WORKLOADS[fault],))
     # Broken links matter only with a fallback.
@@ -167,7 +167,7 @@ def _with_last_act(rng: random.Random, plan: TrialPlan) -> TrialPlan:
 
 
 def _with_overload(rng: random.Random, plan: TrialPlan) -> TrialPlan:
-    """End some trials with a crowd that overloads one node."""
+    """End some trials with a crowd of clients that overloads one node."""
     if plan.nodes == 1 or rng.random() >= _OVERLOAD_SHARE:
         return plan
     episodes = (*plan.episodes, *episodes_of(rng, ["overload"]))
@@ -189,7 +189,10 @@ def _with_bursts(rng: random.Random, plan: TrialPlan) -> TrialPlan:
 
 
 def _with_administration(rng: random.Random, plan: TrialPlan) -> TrialPlan:
-    """Add changes of cluster metadata to some trials. The workload leaves the bucket that lists it alone."""
+    """Add changes of cluster metadata to some trials.
+
+    The workload is listed under the first bucket, but does not touch it.
+    """
     if rng.random() >= _ADMINISTRATION_SHARE:
         return plan
     first, *others = plan.buckets
@@ -207,11 +210,13 @@ def _with_python_clients(rng: random.Random, plan: TrialPlan) -> TrialPlan:
 
 
 def _with_absence(rng: random.Random, plan: TrialPlan, *, keeps_size: bool) -> TrialPlan:
-    """Keep some nodes away. The short intervals let the others purge tombstones meanwhile."""
+    """Keep some nodes unreachable throughout. With short intervals the others purge tombstones meanwhile."""
     nodes = plan.nodes if keeps_size or plan.processes else rng.choice(_NODES_WITH_ABSENCE)
     absent = min(rng.choice((1, 1, 1, 2, 3)), (nodes - 1) // 2)
-    # Proofs over slow links take too long, and strongly consistent buckets need none.
-    awaits = plan.link_ms < max(_LINKS_MS) and not all("consistent" in one.properties for one in plan.buckets)
+    # Tombstone proofs over slow links take too long, and strongly consistent buckets need none.
+    awaits = plan.link_ms < max(_LINKS_MS) and not all(
+        "consistent" in bucket.properties for bucket in plan.buckets
+    )
     awaits &= rng.random() < 0.6
     return replace(
         plan, nodes=nodes, absent=absent, awaits_proofs=awaits, has_shipped_times=False, aftermath_s=2.0
@@ -259,7 +264,7 @@ def _draw_episodes(rng: random.Random, plan: TrialPlan) -> list[Episode]:
     """Draw one to three acts at random times, or a fault at a protocol step."""
     if plan.absent and rng.random() < 0.2:
         return episodes_of(rng, [rng.choice(_ACTS_WITH_ABSENCE), _weighted(rng, ACTS)][: rng.randint(1, 2)])
-    # A second fault would often excuse what partly broken links do to a cluster with fallbacks.
+    # A second fault would often make the anomalies of partly broken links with fallbacks permissible.
     if plan.nodes > REPLICAS and rng.random() < 0.25:
         return episodes_of(rng, ["break_links"])
     if plan.nodes == 1 or rng.random() < 0.45:

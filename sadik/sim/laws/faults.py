@@ -1,7 +1,10 @@
-"""The faults of machines and links in a trial.
+"""Injects faults of machines and links into a trial. ``Nemesis`` extends it with operator actions.
 
-Faults overlap freely, with two limits. Only one at a time ends or pauses a node's process. And only one node
-loses data before the cluster is repaired, because an acknowledged write may have only two copies.
+Each fault is a method that is named after its act (``nemesis.ACTS``), and returns False if it could not be
+applied.
+
+Faults overlap freely, with two limits. Only one at a time may stop or pause a given node's process. And only
+one node loses data before the cluster is repaired, because an acknowledged write may have only two copies.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ _LEAP_MS: Final = 600_000
 
 
 class Faults:
-    """Injects faults, and restarts nodes that have ended by themselves.
+    """Injects faults, and restarts nodes that have exited on their own.
 
     Attributes:
         operator: Does the part of each act that needs HTTP.
@@ -44,17 +47,17 @@ class Faults:
         self._outages.judge_sites()
         self._busy: set[str] = set()
         self._hurt: set[str] = set()
-        """The nodes whose disks may give them a reason to end."""
+        """The nodes that had a disk fault, and so have a legitimate reason to exit."""
         self._loser = ""
         """The node that may have lost data since the last repair."""
         self._harms: list[str] = []
-        """The acts since the last recovery that may take a replica away."""
+        """The acts since the last recovery that may make a replica unavailable."""
         self._size = trial.plan.nodes
         """The layout has at least this many nodes, or ``REPLICAS`` if that is less."""
         self._snapshot: tuple[str, object] | None = None
 
     async def supervise(self) -> None:
-        """Restart nodes for ever, as systemd does. A node that refuses its damaged disk gets an empty one."""
+        """Restart nodes forever, as systemd does. A node that rejects its damaged disk gets an empty one."""
         while True:
             await self._trial.wait(0.25)
             for name in self._idle():
@@ -62,9 +65,9 @@ class Faults:
                     continue
                 failure = self._machines.failure(name)
                 self._trial.note(f"{name} has ended by itself: {failure}")
-                # Rot of an earlier episode may show only at the next start.
-                is_rotten = name in self._hurt and failure.startswith(CorruptRecord.__name__)
-                if name == self._loser or (is_rotten and self._may_lose(name)):
+                # Corruption from an earlier episode may show only at the next start.
+                is_corrupt = name in self._hurt and failure.startswith(CorruptRecord.__name__)
+                if name == self._loser or (is_corrupt and self._may_lose(name)):
                     self._wipe(name)
                 elif name not in self._hurt:
                     self._trial.report(Law.NO_BUG, f"{name} has ended by itself: {failure}")
@@ -77,7 +80,7 @@ class Faults:
 
     @asynccontextmanager
     async def _holding(self, *names: str, option: str = "") -> AsyncIterator[None]:
-        """Keep other acts away from some nodes. Afterwards start those that are down."""
+        """Reserve some nodes, so that no other act touches them. Afterwards start those that are down."""
         self._busy.update(names)
         self._trial.note(f"strikes {', '.join(names)}")
         with self._outages.during([path for name in names for path in self._around(name)]):
@@ -92,7 +95,7 @@ class Faults:
         return [name for name in self._idle() if self._machines.is_running(name)]
 
     def _victim(self, rng: random.Random) -> str:
-        """A running node that no other act holds, or an empty name."""
+        """A random running node that no other act has reserved, or an empty name."""
         return rng.choice(self._running() or [""])
 
     def _may_lose(self, name: str) -> bool:
@@ -102,7 +105,7 @@ class Faults:
         if has_lone_copies(self._trial):
             return False
         self._loser = name
-        # After a wipe alone, reads ask a further replica.
+        # If a wipe is the only fault, reads ask an additional replica, and so miss no write.
         if self._outages.has_fallbacks or self._harms not in (["wipe"], ["wipe_founder"]):
             self._outages.note_loss()
         return True
@@ -113,7 +116,7 @@ class Faults:
             self._snapshot = None
 
     async def _a_while(self, rng: random.Random) -> None:
-        """Wait for less than a node takes to be missed, or for much longer."""
+        """Wait for a random time, either shorter or much longer than failure detection takes."""
         await self._trial.wait(rng.choice((0.3, 1.5, 4)) * rng.uniform(0.1, 1))
 
     async def _past_timeouts(self, rng: random.Random) -> None:
@@ -188,10 +191,14 @@ class Faults:
         return bool(name)
 
     async def overload(self, rng: random.Random) -> bool:
-        """Send crowds to one node. Simulated work takes no time, so pauses and late messages stand for it."""
+        """Overload one node with a crowd of clients.
+
+        Simulated work takes no time, so pauses and delayed messages stand in for the CPU load.
+        """
         if name := self._victim(rng):
             async with self._holding(name):
-                # A node that is not busy yet would take the delay for distance, and admit more requests.
+                # A node that is not busy yet would mistake the delay for network latency, and admit more
+                # requests.
                 await self._starve(name, 5)
                 with self._delayed(self._around(name), rng.randint(250, 500)):
                     self._trial.overloaded = name
@@ -218,7 +225,7 @@ class Faults:
         return True
 
     async def disk_fault(self, rng: random.Random, target: str = "") -> bool:
-        """Let a node's disk fill up, fail or rot."""
+        """Make a node's disk fill up, fail or corrupt data."""
         name, kind = target or self._victim(rng), rng.choice(sorted(self._machines.disk_faults))
         if not name or (kind in _LOSING_FAULTS and not self._may_lose(name)):
             return False
@@ -259,7 +266,8 @@ class Faults:
         (name, snapshot), self._snapshot = self._snapshot, None
         if name not in self._idle() or not self._may_lose(name):
             return False
-        # By ``accept_old_copy`` the operator agrees that deleted keys of plain buckets come back.
+        # With ``accept_old_copy`` the operator accepts that deleted keys of eventually consistent buckets
+        # reappear.
         option = "accept_loss" if self._trial.ever_plain else "accept_old_copy"
         async with self._holding(name, option=option):
             self._machines.kill(name)
@@ -268,7 +276,7 @@ class Faults:
         return True
 
     async def split(self, rng: random.Random) -> bool:
-        """Split the network: in two groups or at one link, and in both directions or in one."""
+        """Partition the network: into two groups or at one link, in both directions or in one."""
         names = rng.sample(list(self._trial.ports), len(self._trial.ports))
         size = rng.choice((1, 1, max(1, len(names) // 2)))
         paths = list(product(names[:size], names[size : size + 1] if rng.random() < 0.25 else names[size:]))
@@ -305,9 +313,10 @@ class Faults:
         return bool(paths)
 
     async def lose_home(self, rng: random.Random) -> bool:
-        """Let one of three sites lag behind the home of the tickets, and then cut the home off.
+        """Make one of three sites lag behind the home site of ``tickets``, and then cut the home off.
 
-        No tickets are drawn just before that, so the third site has all of them and none may be lost.
+        The ``tickets`` clients pause just before that, so the third site has all their writes, and none may
+        be lost.
         """
         trial, sites = self._trial, self._trial.sites
         homes = [
@@ -315,7 +324,7 @@ class Faults:
         ]
         if trial.plan.sites < 3 or not homes:
             return False
-        # The first by name is the home's successor.
+        # The first site by name is the home's successor.
         (lagging,) = rng.choices(sorted({*sites.values()} - {homes[0]})[:2], (3, 1))
         around = [path for path in permutations(sites, 2) if [*map(sites.get, path)].count(homes[0]) == 1]
         partial = [path for path in around if lagging in map(sites.get, path)]
@@ -331,7 +340,7 @@ class Faults:
         return True
 
     async def thin_link(self, rng: random.Random) -> bool:
-        """Take most of the bandwidth between sites away. Links may then time out."""
+        """Throttle the bandwidth between sites severely. Links may then time out."""
         with self._outages.during(paths := self._between_sites(rng)):
             bytes_per_s = rng.choice(_THIN_BYTES_PER_S)
             for path in paths:
@@ -375,7 +384,7 @@ class Faults:
         return True
 
     async def clock(self, rng: random.Random) -> bool:
-        """Step a node's clock, within the difference that the plan allows."""
+        """Step a node's clock, within the skew that the plan allows."""
         most_ms = self._trial.plan.skew_ms // 2
         self._machines.set_clock(rng.choice(list(self._trial.ports)), rng.choice((-most_ms, most_ms)))
         return most_ms > 0
@@ -391,7 +400,7 @@ class Faults:
             self._machines.fill_memory(name, 0)
 
     async def lonely_start(self, rng: random.Random) -> bool:
-        """Restart a node, which serves clients before it has heard the others."""
+        """Restart a node in isolation, so that it serves clients before it has heard from its peers."""
         if name := self._victim(rng):
             async with self._holding(name):
                 self._machines.kill(name)

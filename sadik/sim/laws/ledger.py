@@ -1,11 +1,13 @@
-"""Checks laws 1 to 3 on one key: which values a read must show, and which it must not.
+"""Checks laws 1 to 3 on one key: which values a read must return, and which it must not.
 
-Every value is written once, so a read names the writes that it has seen. A request takes effect at some time
-between its start and its reply. One with an unknown outcome may appear at any later time, or never, but
-it cannot remove a value that was written after the cluster had recovered.
+A workload records each command in the key's ``Ledger``, and calls ``check`` at the end of the trial.
 
-Times are only as exact as the nodes' clocks. So a write that follows a delete by less than the difference of
-two clocks is concurrent with it, and a deadline may be off by that difference.
+Every value is written only once, so a read identifies the writes that it has seen. A request takes effect at
+some time between its start and its reply. One with an unknown outcome may take effect at any later time, or
+never, but it cannot remove a value that was written after the cluster had recovered.
+
+Times are only as precise as the nodes' clocks. So a write that follows a delete by less than the clock skew
+is concurrent with it, and an expiry may be off by that skew.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ class Ledger:
 
     @property
     def is_blurred(self) -> bool:
-        """Whether a delete with an unknown outcome may still remove any value. A new key then tells more."""
+        """Whether a delete with an unknown outcome may still remove any value. A new key then tests more."""
         return any(call.may_run_late for call in (*self._deletes, *self._overwrites))
 
     def new_value(self) -> str:
@@ -118,21 +120,25 @@ class Ledger:
         self._trial.report(law, f"{self._bucket} {self.key}: {text}", self._bucket)
 
     def _breaches(self, value: str, write: Call) -> Iterator[Finding]:
-        enders = [
+        removers = [
             *self._removals[value],
             *self._deletes,
-            *(one for one in self._overwrites if one is not write),
+            *(call for call in self._overwrites if call is not write),
         ]
-        enders += [call for call, prefix in self._ranges if value.startswith(prefix)]
-        rivals = [one for one in enders if self._runs_until_ms(one) + self._margin_ms > write.start_ms]
-        removals = [one for one in enders if one.done and one.start_ms > self._seen_from_ms(write, one)]
+        removers += [call for call, prefix in self._ranges if value.startswith(prefix)]
+        rivals = [call for call in removers if self._runs_until_ms(call) + self._margin_ms > write.start_ms]
+        removals = [
+            call for call in removers if call.done and call.start_ms > self._seen_from_ms(write, call)
+        ]
         may_expire_ms, must_expire_ms = self._earliest_expiry_ms(write), self._latest_expiry_ms(write)
         missed: Call | None = None
         for read, seen in self._reads:
             if value in seen:
-                if told := [one for one in removals if one.end_ms < read.start_ms]:
-                    law = self._unless_sloppy(Law.GONE, [read], told)
-                    yield Finding(law, f"{value} of {write} was removed by {told[0]}, but is shown by {read}")
+                if acknowledged := [call for call in removals if call.end_ms < read.start_ms]:
+                    law = self._unless_sloppy(Law.GONE, [read], acknowledged)
+                    yield Finding(
+                        law, f"{value} of {write} was removed by {acknowledged[0]}, but is shown by {read}"
+                    )
                 elif must_expire_ms < read.start_ms:
                     law = self._unless_sloppy(Law.ENDS, [read], self._renewals[-1:])
                     yield Finding(law, f"{value} of {write} outlives {self._renewals[-1]}, as {read} shows")
@@ -140,13 +146,13 @@ class Ledger:
                     law = self._unless_sloppy(Law.GONE, [read], [missed])
                     yield Finding(law, f"{value} of {write} was gone for {missed}, but is back for {read}")
             elif write.done and write.end_ms < read.start_ms:
-                begun = [one for one in rivals if one.start_ms < read.end_ms]
+                begun = [call for call in rivals if call.start_ms < read.end_ms]
                 if not (begun or self._may_evict or may_expire_ms <= read.end_ms):
-                    is_concurrent = self._has_missed_delete(write, enders)
+                    is_concurrent = self._has_missed_delete(write, removers)
                     law = Law.ORDER if is_concurrent else self._unless_sloppy(Law.KEPT, [read])
                     yield Finding(law, f"{value} of {write} is missing for {read}")
                 elif missed is None and may_expire_ms > read.end_ms and not self._may_evict:
-                    missed = read if all(one.until_ms < read.start_ms for one in (write, *begun)) else None
+                    missed = read if all(call.until_ms < read.start_ms for call in (write, *begun)) else None
 
     def _has_missed_delete(self, write: Call, deletes: Iterable[Call]) -> bool:
         """Whether an increment's reply proves it concurrent with a delete across a network partition.
@@ -157,14 +163,15 @@ class Ledger:
         if write.words[0] not in ("INCRBY", "HINCRBY") or not is_split(write.start_ms, write.end_ms):
             return False
         total = 0 if ";" in write.words else write.reply
-        summed = [one for value, one in self._writes.items() if total >> int(value[1:]) & 1]
-        since_ms = min([one.start_ms for one in summed], default=math.inf) - self._margin_ms
+        summed = [increment for value, increment in self._writes.items() if total >> int(value[1:]) & 1]
+        since_ms = min([increment.start_ms for increment in summed], default=math.inf) - self._margin_ms
         return any(
-            since_ms < one.end_ms < write.start_ms and is_split(one.start_ms, one.end_ms) for one in deletes
+            since_ms < delete.end_ms < write.start_ms and is_split(delete.start_ms, delete.end_ms)
+            for delete in deletes
         )
 
     def _runs_until_ms(self, call: Call) -> float:
-        """The latest time at which a node may execute a call. A recovered cluster holds no request back."""
+        """The latest time at which a node may execute a call. A recovered cluster delays no request."""
         if not call.may_run_late:
             return call.end_ms
         limit_ms = 1000 * self._trial.patience_s(PATIENCE_BEATS)
@@ -174,12 +181,12 @@ class Ledger:
                 until_ms = max(until_ms, last_ms + limit_ms)
         return until_ms
 
-    def _seen_from_ms(self, write: Call, ender: Call) -> float:
-        """The time from which ``ender`` must remove the value. A blind write relies on the clocks."""
-        return write.until_ms + (self._margin_ms if ender in self._overwrites else 0)
+    def _seen_from_ms(self, write: Call, remover: Call) -> float:
+        """The time after which ``remover`` must remove the value. A blind write relies on the clocks."""
+        return write.until_ms + (self._margin_ms if remover in self._overwrites else 0)
 
     def _unless_sloppy(self, law: Law, *groups: Collection[Call]) -> Law:
-        """The broken law. It is law 4 if all calls of one group may have missed an acknowledged write."""
+        """Return ``law``, or law 4 if all calls of one group may have missed an acknowledged write."""
         is_sloppy = partial(self._trial.is_sloppy, self._bucket)
         is_explained = any(all(is_sloppy(call.start_ms, call.end_ms) for call in calls) for calls in groups)
         return Law.ORDER if is_explained else law
@@ -190,17 +197,19 @@ class Ledger:
         for number, renewal in enumerate(self._renewals):
             deadline_ms = renewal.start_ms + self.ttl_ms - self._margin_ms
             is_too_early = renewal.until_ms + self.ttl_ms + self._margin_ms < write.start_ms
-            later = [one for one in self._renewals[number + 1 :] if one.done and one.end_ms < deadline_ms]
+            later = [
+                other for other in self._renewals[number + 1 :] if other.done and other.end_ms < deadline_ms
+            ]
             if not is_too_early and (not later or self._may_begin_anew(later, deadline_ms)):
                 earliest_ms = min(earliest_ms, deadline_ms)
         return earliest_ms
 
     def _may_begin_anew(self, renewals: Iterable[Call], deadline_ms: float) -> bool:
-        """Whether a side of a split may have missed some renewals, and written the expired key anew."""
+        """Whether one side of a network partition may have missed the renewals, and recreated the key."""
         is_split = partial(self._trial.is_split, self._bucket)
-        return all(is_split(one.start_ms, one.end_ms) for one in renewals) and any(
-            not one.refused and one.until_ms >= deadline_ms and is_split(one.start_ms, one.end_ms)
-            for one in self._writes.values()
+        return all(is_split(renewal.start_ms, renewal.end_ms) for renewal in renewals) and any(
+            not write.refused and write.until_ms >= deadline_ms and is_split(write.start_ms, write.end_ms)
+            for write in self._writes.values()
         )
 
     def _latest_expiry_ms(self, write: Call) -> float:
@@ -215,7 +224,7 @@ class Ledger:
             ):
                 latest_ms = renewal.end_ms + life_ms
                 break
-        # A renewal counts only while the key lives, so even one with an unknown outcome has a bound.
+        # A renewal counts only while the key exists, so even one with an unknown outcome is bounded.
         for renewal in self._renewals:
             if renewal.start_ms < latest_ms:
                 latest_ms = max(latest_ms, min(renewal.until_ms, latest_ms) + life_ms)

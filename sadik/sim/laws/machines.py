@@ -1,4 +1,4 @@
-"""What the nemesis needs of the machines of a cluster, whether they are simulated or real."""
+"""The interface through which the nemesis controls a cluster's machines, simulated or real."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Machines(Protocol):
         """Whether the node has a process, even a paused one."""
 
     def failure(self, name: str) -> str:
-        """The last words of a node that has ended by itself."""
+        """The error message of a node that has exited on its own."""
 
     def start(self, name: str, option: str = "", *, has_seeds: bool = True) -> None:
         """Start a node, and do not wait for it. ``option`` is a flag of ``StorageConfig`` for this start."""
@@ -51,13 +51,13 @@ class Machines(Protocol):
     def pause(self, name: str, is_paused: bool) -> None: ...
 
     def cut(self, sender: str, receiver: str, is_cut: bool) -> None:
-        """Close or open one direction of a link. Each closing needs its own opening."""
+        """Block or unblock one direction of a link. Calls nest: each block needs its own unblock."""
 
     def delay(self, sender: str, receiver: str, delay_ms: float) -> None:
         """Set the latency of one direction of a link."""
 
     def narrow(self, sender: str, receiver: str, bytes_per_s: int) -> None:
-        """Limit the bandwidth of one direction of a link. 0 ends that. Only trials with sites need this."""
+        """Limit the bandwidth of one direction of a link; 0 lifts the limit. Only used with sites."""
 
     def set_clock(self, name: str, offset_ms: int) -> None: ...
 
@@ -65,10 +65,10 @@ class Machines(Protocol):
         """Advance all clocks, with the true time of the trial."""
 
     def fill_memory(self, name: str, share: float) -> None:
-        """Let a node take its memory for used, as a share of its limit. 0 ends that."""
+        """Make a node believe that it uses ``share`` of its memory limit. 0 ends the fault."""
 
     async def strike(self, kind: str, name: str, lasts_s: float, seed: int) -> None:
-        """Bring a fault of ``history.FaultKind`` upon a node's disk. The node may be down afterwards."""
+        """Inject a fault of ``history.FaultKind`` into a node's disk. The node may be down afterwards."""
 
     def wipe(self, name: str) -> None:
         """Give a node that is down an empty disk."""
@@ -77,13 +77,13 @@ class Machines(Protocol):
         """Take a snapshot of a paused node's disk."""
 
     def use_disk(self, name: str, snapshot: object) -> None:
-        """Put a snapshot in the place of the disk of a node that is down."""
+        """Replace the disk of a node that is down with a snapshot."""
 
     async def back_up(self, names: Sequence[str]) -> Backup | None:
         """Back up some nodes; None if the cluster refuses."""
 
     async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
-        """Back up nodes ``gap_s`` apart, kill them, and put the copies in place.
+        """Back up nodes ``gap_s`` apart, kill them, and replace their disks with the copies.
 
         Clients get no reply meanwhile, so the backup has every acknowledged write.
         """

@@ -82,7 +82,8 @@ class MetadataHistory:
         )
 
     def _replaces(self, later: Change, earlier: Change) -> bool:
-        # Only their clocks order the changes of two nodes that have not heard of each other's.
+        # Concurrent changes at two nodes that have not heard of each other's are ordered only by their
+        # clocks.
         skew_ms = 0 if self._has_spread(earlier.call) else self._trial.plan.skew_ms + _ROUNDING_MS
         if earlier.call.until_ms + skew_ms >= later.call.start_ms:
             return False

@@ -1,4 +1,8 @@
-"""The nemesis of a trial: runs its episodes, and adds operator actions to the faults of ``faults.py``."""
+"""The nemesis of a trial: runs its episodes, and adds operator actions to the faults of ``faults.py``.
+
+As in Jepsen, the nemesis is the task that disturbs the cluster while the workloads run. It also opens and
+closes the periods of ``Trial`` in which the checks tolerate certain anomalies.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,10 @@ ACTS: Final = {
     "wipe_founder": 0,
     "lose_newcomer": 0,
 }
-"""The weight of each kind of act. ``Nemesis`` has a method for each. Those without weight are drawn apart."""
+"""The weight of each kind of act, which names a method of ``Nemesis``.
+
+Acts with the weight 0 are added only by special rules of ``drawing.py`` and ``sites.py``.
+"""
 AIMED: Final = {"isolate": 4, "pause": 3, "kill": 2, "break_links": 1, "power_cut": 1, "disk_fault": 1}
 """The weights of the faults that can be aimed at a protocol step. Their methods also take the target."""
 
@@ -74,11 +81,11 @@ _MUTING: Final = frozenset(
         "restore",
     ]
 )
-"""The acts that open ``Trial.muted``. So do a split, and two faults at once."""
+"""The acts that open ``Trial.muted``. A network partition and two simultaneous faults do so too."""
 _HARMLESS: Final = frozenset(
     ["repair", "convert", "back_up", "restore", "clock", "throttle", "checkpoint", "remove_bucket"]
 )
-"""The acts that take no replica away, so that a wipe beside them still counts as the only fault."""
+"""The acts that leave all replicas available, so a concurrent wipe still counts as the only fault."""
 _ALONE: Final = frozenset(["copy_back", "wipe_founder", "lose_newcomer"])
 """The acts that are safe only without other faults, so the cluster recovers first."""
 _PURGE_S: Final = 5.0
@@ -118,9 +125,9 @@ class Nemesis(Faults):
         rng = random.Random(f"{self._trial.plan.seed}/nemesis")
         if self._trial.plan.absent:
             # A backup is copied back to all nodes.
-            later = [one for one in episodes if any(act.kind == "copy_back" for act in one.acts)]
+            later = [episode for episode in episodes if any(act.kind == "copy_back" for act in episode.acts)]
             async with self._absence(rng):
-                for episode in [one for one in episodes if one not in later]:
+                for episode in [episode for episode in episodes if episode not in later]:
                     await self._run_episode(episode, rng)
             episodes = later
         for episode in episodes:
@@ -138,7 +145,7 @@ class Nemesis(Faults):
 
     @asynccontextmanager
     async def _absence(self, rng: random.Random) -> AsyncIterator[None]:
-        """Keep some nodes dead or cut off."""
+        """Keep some nodes dead or cut off for the duration of the block."""
         trial, is_cut = self._trial, rng.random() < 0.25
         names = rng.sample(list(trial.ports), min(trial.plan.absent, len(trial.ports) - 1))
         await trial.wait(rng.uniform(0.5, 2))
@@ -173,7 +180,7 @@ class Nemesis(Faults):
             await self._trial.wait(1.7)
 
     async def recover(self, *, repairs: bool = False) -> bool:
-        """Wait until the cluster has recovered, and repair it if data may be lost. False if it is trapped."""
+        """Wait until the cluster has recovered, and repair it if data may be lost. False if it is stuck."""
         trial = self._trial
         obstacle = await self._retire() or await self.operator.wait_recovered()
         sloppy = trial.sloppy, *trial.strayed.values()
@@ -207,7 +214,7 @@ class Nemesis(Faults):
         self._outages.judge_sites()
 
     async def _prepare(self, episode: Episode, rng: random.Random) -> None:
-        """Make the copies that the episode brings back, so that clients can change their keys meanwhile."""
+        """Make the backups and snapshots that the episode restores, so clients can change keys meanwhile."""
         kinds = {act.kind for act in episode.acts}
         if kinds & _ALONE and self._trial.troubled.is_open:
             await self.recover()
@@ -248,7 +255,7 @@ class Nemesis(Faults):
     # The work of operators.
 
     async def stop(self, rng: random.Random) -> bool:
-        """Stop a node by SIGTERM, without asking."""
+        """Stop a node with SIGTERM, without checking ``can-stop``."""
         if name := self._victim(rng):
             async with self._holding(name):
                 await self._terminate(name)
@@ -257,7 +264,7 @@ class Nemesis(Faults):
 
     async def rolling_restart(self, rng: random.Random) -> bool:
         """Stop each node in turn, once ``can-stop`` allows it."""
-        # Mostly a node is away for longer than a session lives.
+        # Usually a node stays down for longer than the TTL of the ``sessions`` workload.
         down_s, count = rng.choice((0.2, 2, 2, 2)) * (self._trial.plan.beat_s + 1), 0
         for name in list(self._trial.ports)[: REPLICAS + 1]:
             if not await self.operator.wait_can_stop(name):
@@ -282,7 +289,7 @@ class Nemesis(Faults):
         return name
 
     async def _change_layout(self, change: dict[str, Any], rng: random.Random) -> bool:
-        """Commit a change. Sometimes take it back while its data is copied."""
+        """Commit a layout change. Sometimes revert it while its data is being copied."""
         async with self._layout:
             is_committed = await self.operator.change_layout(change)
             if is_committed and rng.random() < 0.15:
@@ -393,15 +400,15 @@ class Nemesis(Faults):
         return (await self.operator.ask("POST", "/v1/moves", order)).ok
 
     async def checkpoint(self, rng: random.Random) -> bool:
-        """Hold a checkpoint of a log for a while, as a backup does. Another node relays one of hints."""
+        """Hold a checkpoint of a log for a while, as a backup does. For hints, ask through another node."""
         name = rng.choice(names := list(self._trial.ports))
         order = {"of": rng.choice(("log", "hints")), "process": name}
         asked = names[names.index(name) - (order["of"] == "hints")]
-        if (made := await self.operator.ask("POST", "/v1/checkpoints", order, asked)).ok:
+        if (created := await self.operator.ask("POST", "/v1/checkpoints", order, asked)).ok:
             await self._a_while(rng)
-            path = f"/v1/checkpoints?checkpoint={made.document['checkpoint']}"
+            path = f"/v1/checkpoints?checkpoint={created.document['checkpoint']}"
             await self.operator.ask("DELETE", path, node=name)
-        return made.ok
+        return created.ok
 
     async def remove_bucket(self, rng: random.Random) -> bool:
         """Create a bucket with one key, and remove it. Each recovery checks that the key is gone."""
@@ -422,10 +429,10 @@ class Nemesis(Faults):
             await self._machines.copy_back(names, rng.choice((0.01, 0.3, 1)) * self._trial.plan.beat_s)
 
     async def convert(self, rng: random.Random) -> bool:
-        """Convert a bucket to another placement, and perhaps between plain and exact. Call some off."""
+        """Convert a bucket to another key placement, and perhaps consistency mode. Sometimes cancel it."""
         bucket = rng.choice(self._trial.plan.buckets)
         properties = dict(PLACEMENTS[rng.choice(bucket.placements[1:] or bucket.placements)])
-        # Any other property is there for a workload that needs a plain bucket.
+        # A bucket with any other property has a workload that needs eventual consistency.
         if rng.random() < 0.4 and bucket.properties.keys() <= {"consistent"}:
             properties["consistent"] = not bucket.properties
             self._trial.ever_plain.add(bucket.name)
@@ -450,8 +457,8 @@ class Nemesis(Faults):
         )
 
     async def move_home(self, rng: random.Random) -> bool:
-        """Give each bucket that has a home another one."""
-        buckets = [one.name for one in self._trial.plan.buckets if "home" in one.properties]
+        """Assign a random home site to each bucket that has one."""
+        buckets = [bucket.name for bucket in self._trial.plan.buckets if "home" in bucket.properties]
         homes = {name: {"home": f"z{rng.randrange(self._trial.plan.sites)}"} for name in buckets}
         return any(await asyncio.gather(*map(self.operator.set_properties, homes, homes.values())))
 
@@ -468,6 +475,6 @@ class Nemesis(Faults):
         return self._backup is not None
 
     async def repair(self, rng: random.Random) -> bool:
-        """Let each node compare its data with the others, which also advances the tombstone proof."""
+        """Start anti-entropy on every node, which also advances the tombstone proof."""
         asked = [self.operator.ask("POST", "/v1/repair", {}, name) for name in self._trial.ports]
         return any(response.ok for response in await asyncio.gather(*asked))

@@ -1,4 +1,7 @@
-"""An operator who runs the cluster of a trial as the manual says, through its HTTP routes."""
+"""A simulated operator, who manages a trial's cluster through the HTTP API as the manual says.
+
+An *obstacle* is a text that says why a condition does not hold yet. It is empty once the condition holds.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ class Operator:
         return response
 
     async def wait_for(self, obstacle: Callable[[], Awaitable[str]], beats: float = _PATIENCE_BEATS) -> str:
-        """Poll until ``obstacle`` gives no text. Returns its last text."""
+        """Poll until ``obstacle`` returns an empty text, or the timeout passes. Returns its last text."""
         loop = asyncio.get_running_loop()
         until_s, pause = loop.time() + beats * self._trial.plan.beat_s, _POLL_BEATS / 4
         while (text := await obstacle()) and loop.time() < until_s:
@@ -61,20 +64,20 @@ class Operator:
         return "" if response.ok else f"{node} answers {path} with {response.status} {response.body[:300]!r}"
 
     async def wait_recovered(self) -> str:
-        """Wait until all nodes serve, no data moves and no hint waits. Returns the obstacle that remains."""
+        """Wait until all nodes serve, and rebalancing and hints are done. Returns the remaining obstacle."""
         copied, hand_overs = 0, self._trial.plan.sites
         # With one key per page and slow links, even the copy of a single partition can take minutes.
         stalls = _ATTEMPTS if self._trial.plan.pages else 0
         while obstacle := await self.wait_for(self._obstacle):
-            # Sites may return one after another, and each hand-over waits for a round of anti-entropy.
+            # Sites may return one after another, and each failback waits for a round of anti-entropy.
             if obstacle == "a failback does not end" and (hand_overs := hand_overs - 1) > 0:
                 continue
-            moves = await self.ask("GET", "/v1/moves")
-            if not moves.ok or moves.document["step"] != "copying":
+            rebalancing = await self.ask("GET", "/v1/moves")
+            if not rebalancing.ok or rebalancing.document["step"] != "copying":
                 break
-            # A copy is no trap while it advances.
-            if moves.document["partitions_done"] > copied:
-                copied = moves.document["partitions_done"]
+            # The cluster is not stuck as long as the copy makes progress.
+            if rebalancing.document["partitions_done"] > copied:
+                copied = rebalancing.document["partitions_done"]
             elif (stalls := stalls - 1) < 0:
                 break
         return obstacle
@@ -89,13 +92,13 @@ class Operator:
                 return f"{node} does not answer"
             if layout.document["step"] != "settled":
                 return f"{node} moves data: {(await self.ask('GET', '/v1/moves', node=node)).body[:300]!r}"
-            if down := [one["node"] for one in layout.document["nodes"] if not one["up"]]:
+            if down := [entry["node"] for entry in layout.document["nodes"] if not entry["up"]]:
                 return f"{node} takes {down[0]} for down"
             if status.document["hints"]:
                 return f"{node} keeps hints"
             versions.add(layout.document["version"])
-        moves = await self.ask("GET", "/v1/moves", node=node)
-        for work in moves.document["work"] if moves.ok else ():
+        rebalancing = await self.ask("GET", "/v1/moves", node=node)
+        for work in rebalancing.document["work"] if rebalancing.ok else ():
             if work["name"] in ("conversion", "failback"):
                 return f"a {work['name']} does not end"
         return "" if len(versions) == 1 else f"the nodes have the layouts {sorted(versions)}"
@@ -122,7 +125,7 @@ class Operator:
         for _ in range(_ATTEMPTS):
             if not (obstacle := await self.wait_for(is_running)):
                 break
-            # A repair may copy pages as slowly as a move.
+            # A repair may copy pages as slowly as rebalancing does.
             status = await self.ask("GET", "/v1/repair", node=node)
             if not status.ok or status.document["bytes"] == copied:
                 break
@@ -131,18 +134,20 @@ class Operator:
 
     async def layout_nodes(self) -> list[str] | None:
         """The nodes of the layout, once it has settled everywhere; None if it does not."""
-        found: set[tuple[str, ...]] = set()
+        layouts: set[tuple[str, ...]] = set()
 
         async def is_moving() -> str:
-            found.clear()
+            layouts.clear()
             for node in list(self._trial.ports):
                 if (response := await self.ask("GET", "/v1/layout", node=node)).ok:
                     if response.document["step"] != "settled":
                         return "data moves"
-                    found.add(tuple(sorted({node_of(entry["node"]) for entry in response.document["nodes"]})))
-            return "" if len(found) == 1 else "the layouts differ"
+                    layouts.add(
+                        tuple(sorted({node_of(entry["node"]) for entry in response.document["nodes"]}))
+                    )
+            return "" if len(layouts) == 1 else "the layouts differ"
 
-        return None if await self.wait_for(is_moving, _PATIENCE_BEATS / 3) else list(found.pop())
+        return None if await self.wait_for(is_moving, _PATIENCE_BEATS / 3) else list(layouts.pop())
 
     async def change_layout(self, change: Mapping[str, Any]) -> bool:
         """Plan and commit one change. Returns whether the commit was acknowledged."""
@@ -162,15 +167,16 @@ class Operator:
         return (await self.ask("PATCH", f"/v1/buckets/{bucket}", properties, beats=_CONVERSION_BEATS)).ok
 
     async def restore(self, backup: Backup, made_ms: float) -> None:
-        """Merge the plain buckets of a backup into the cluster, as ``sadik restore`` does.
+        """Merge a backup's eventually consistent buckets into the cluster, as ``sadik restore`` does.
 
-        Exact buckets stay out. They keep no tombstones, so their restore is meant to bring deleted keys back.
+        Strongly consistent buckets are left out. They keep no tombstones, so restoring them is meant to bring
+        deleted keys back.
         """
         if not (status := await self.ask("GET", "/v1/status")).ok:
             return
         with backup.opened() as (logs, hints):
             merged = Merged(logs)
-            packets = list(chain(merged.packets(), *(hinted_packets(one, merged) for one in hints)))
+            packets = list(chain(merged.packets(), *(hinted_packets(hint_log, merged) for hint_log in hints)))
         path = f"/v1/restore?cluster_id={status.document['cluster_id']}&made_ms={int(made_ms)}"
         for _, packet in packets:
             await self.ask("POST", path, packet)

@@ -1,4 +1,4 @@
-"""Decides which anomalies the current faults permit, and opens the matching periods of a trial."""
+"""Tracks which links are down, and opens the periods of ``Trial`` that permit the resulting anomalies."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Outages:
             trial.cut_off[name].open(now_ms)
         self._outages.append(outage := _Outage(paths))
         broken = {path for outage in self._outages for path in outage.paths}
-        # Any two nodes may be most of a key's replicas, so only one may be cut off.
+        # Any two nodes may be a majority of a key's replicas, so two that are cut off count as a partition.
         is_split = len(cut_off(trial.ports, broken)) > 1
         if self.has_fallbacks and is_split:
             trial.split.open(now_ms)
@@ -93,7 +93,7 @@ class Outages:
                 trial.strayed[bucket.name].open(now_ms)
 
     def note_refusals(self, names: Collection[str]) -> None:
-        """Some primaries may take no writes, so other nodes may acknowledge them in their place."""
+        """Record that some primaries may refuse writes, so fallbacks may acknowledge them instead."""
         self._note_fallbacks()
         self.judge_sites(names)
 
@@ -102,6 +102,6 @@ class Outages:
             self._trial.sloppy.open(self._trial.now_ms())
 
     def note_loss(self) -> None:
-        """A quorum may count a replica that has lost data."""
+        """Record that a quorum may now include a replica that has lost data."""
         for periods in (self._trial.split, self._trial.sloppy, *self._trial.strayed.values()):
             periods.open(self._trial.now_ms())

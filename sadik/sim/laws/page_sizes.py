@@ -1,6 +1,6 @@
-"""Draws the page sizes of a simulated trial, so that a few keys fill many pages.
+"""Randomizes the page sizes in a simulated trial, so that a few keys already fill many pages.
 
-A constant joins the campaign by its name: ``PAGE_KEYS``, ``_STEP_ELEMENTS``, ``_KEYS_AT_ONCE`` and the like.
+Constants are found by their names: ``PAGE_KEYS``, ``_STEP_ELEMENTS``, ``_KEYS_AT_ONCE`` and the like.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def page_constants() -> list[tuple[ModuleType, str]]:
 
 @contextmanager
 def changed(module: ModuleType, name: str, value: object) -> Iterator[None]:
-    """Give a name of a module another value within the block."""
+    """Temporarily replace an attribute of a module, for the duration of the block."""
     shipped = getattr(module, name)
     setattr(module, name, value)
     try:
@@ -49,7 +49,7 @@ def changed(module: ModuleType, name: str, value: object) -> Iterator[None]:
 
 @contextmanager
 def drawn_page_sizes(seed: int) -> Iterator[None]:
-    """Draw each page size, from 1 up to the shipped one, for the block. The seed 0 changes nothing."""
+    """Set each page size to a random value from 1 to its default, within the block. Seed 0 keeps all."""
     with ExitStack() as stack:
         for module, name in page_constants() if seed else ():
             # A module that has imported a constant must get the same value as the module that defines it.

@@ -42,7 +42,7 @@ class BucketPlan:
 
     @property
     def is_shared(self) -> bool:
-        """Whether clients at several sites each have their own order."""
+        """Whether clients at several sites write with ``local`` quorums, so each site has its own order."""
         return self.properties.get("w") == "local" and not (self.site or "home" in self.properties)
 
 
@@ -80,18 +80,18 @@ class Episode:
 
 @dataclass(frozen=True, slots=True)
 class TrialPlan:
-    """All that a seed draws.
+    """The complete plan of a trial, as generated from a seed (``drawing.py``).
 
     Attributes:
-        has_shipped_times: Whether nodes have their default time limits and intervals. Otherwise these are
-            about a third as long.
+        has_shipped_times: Whether nodes have their default timeouts and intervals. Otherwise these are about
+            a third as long.
         syncs_always: Whether nodes have ``--sync always``.
         link_ms: The longest usual round trip between two nodes.
-        skew_ms: The greatest difference of two clocks.
-        pages: The seed of the page sizes (``page_sizes.py``); 0 keeps the shipped ones.
-        aftermath_s: The idle time between the two final reads, in which nodes forget deletes.
-        stamina: The number of steps after which a thread of an application has half of its first speed. So a
-            long trial does not cost much more than a short one.
+        skew_ms: The maximum clock skew between two nodes.
+        pages: The seed of the page sizes (``page_sizes.py``); 0 keeps the defaults.
+        aftermath_s: The idle time between the two final reads, in which nodes purge tombstones.
+        stamina: The number of steps after which a workload's thread has slowed to half its initial speed. So
+            a long trial does not cost much more than a short one.
         sites: The number of sites, ``z0`` and so on, to which the machines belong in turn; 0 for none.
         processes: The process counts of the first nodes. The others have one process.
         absent: The number of nodes that are dead or cut off during all episodes.
@@ -125,7 +125,7 @@ class TrialPlan:
 
     @property
     def beat_s(self) -> float:
-        """The time after which a silent node counts as down. All other times of a trial are its multiples."""
+        """One *beat*: the time after which a silent node counts as down. Other times are multiples of it."""
         return 2.0 if self.has_shipped_times else 0.6
 
     def delay_ms(self, sender: str, receiver: str) -> float:
@@ -135,7 +135,7 @@ class TrialPlan:
         )
 
     def lines(self) -> list[str]:
-        """Describe the plan for people."""
+        """Describe the plan in human-readable lines."""
         times = "shipped" if self.has_shipped_times else "short"
         lines = [
             f"seed {self.seed}: {self.nodes} nodes, {times} time limits, links of up to {self.link_ms} ms, "
@@ -147,8 +147,8 @@ class TrialPlan:
         lines[0] += f", {self.absent} absent" if self.absent else ""
         lines[0] += f", cold reads of {self.cold_read_ms} ms" if self.cold_read_ms else ""
         lines[0] += ", backpressure" if self.has_backpressure else ""
-        for one in self.buckets:
-            properties = "".join(f" {name}={value}" for name, value in one.properties.items())
-            clients = ", ".join(one.workloads) + f" at {one.site}" * bool(one.site)
-            lines.append(f"bucket {one.name} ({one.placements[0]}{properties}): {clients}")
-        return lines + [f"then {', '.join(map(str, one.acts))}" for one in self.episodes]
+        for bucket in self.buckets:
+            properties = "".join(f" {name}={value}" for name, value in bucket.properties.items())
+            clients = ", ".join(bucket.workloads) + f" at {bucket.site}" * bool(bucket.site)
+            lines.append(f"bucket {bucket.name} ({bucket.placements[0]}{properties}): {clients}")
+        return lines + [f"then {', '.join(map(str, episode.acts))}" for episode in self.episodes]

@@ -1,4 +1,4 @@
-"""Runs one trial on some machines: applications work during the episodes, and then their data is checked."""
+"""Runs one trial: workloads run while the nemesis injects faults, and then their data is checked."""
 
 from __future__ import annotations
 

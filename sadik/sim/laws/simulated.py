@@ -77,7 +77,7 @@ class SimulatedBackup:
 
 
 def _collect(node: SimNode) -> None:
-    # The node's own job, too, tries again later after an error of the disk.
+    # The node's own garbage collection job also just retries later after a disk error.
     with suppress(StorageError):
         node.node.collect()
 
@@ -153,7 +153,8 @@ class SimulatedMachines:
                 seeds = tuple(other.config.peer for other in others if has_seeds)
                 node.config = replace(node.config, seed_nodes=seeds, rejoin_wait_ms=_REJOIN_WAIT_MS)
             node.accepts = option or node.accepts
-            # A simulated start takes no time. A real node begins its own work before it hears the others.
+            # A simulated start takes no time, but a real node begins its own work before it hears from its
+            # peers. So delay their messages.
             deaf_s = network.rng.choice(_DEAF_S) if node.runs else 0
             for other in others:
                 network.path(other.host, node.host).clogged_until_s = self._cluster.loop.now_s + deaf_s
@@ -199,7 +200,7 @@ class SimulatedMachines:
         self._leapt_ms += passed_ms
         for node in self._nodes.values():
             node.clock.offset_ms += passed_ms
-            # The collector's own timer would miss most of these hours.
+            # The garbage collector's own timer would miss most of the skipped hours.
             self._post(node, _collect)
 
     def fill_memory(self, name: str, share: float) -> None:
@@ -213,7 +214,7 @@ class SimulatedMachines:
     async def strike(self, kind: Any, name: str, lasts_s: float, seed: int) -> None:
         if kind == "flip":
             self._rotten.add(name)
-        # A crash with such a seed comes in the middle of an operation on the disk.
+        # A crash whose amount is a multiple of 3 happens in the middle of a disk operation.
         amount = 3 * seed if kind == "crash" else seed
         number = list(self._nodes.values()).index(random.Random(seed).choice(self._processes[name]))
         await self._faults.run((Disturbance(kind, 0, lasts_s, (number,), amount=amount),))
@@ -243,7 +244,8 @@ class SimulatedMachines:
     async def copy_back(self, names: Sequence[str], gap_s: float) -> None:
         network, copies = self._cluster.network, {}
         if not self._plan.has_shipped_times:
-            # The copies of a backup fit together only if they are made within the pause of a proof.
+            # The copies of a backup are consistent only if they are made within the pause of a tombstone
+            # proof.
             gap_s = min(gap_s, _SHORT_PROOF_PAUSE_S / len(names))
         for node in self._nodes.values():
             network.close_path(node.host, _CLIENTS_HOST)
@@ -264,7 +266,7 @@ class SimulatedMachines:
 
 @contextmanager
 def _without_figures_of_the_machine() -> Iterator[None]:
-    """Nodes report their use of the real machine to each other, which would differ from run to run."""
+    """Stub out the host's resource statistics, which nodes exchange, to keep runs deterministic."""
     with (
         changed(os, "times", lambda: os.times_result([0.0] * 5)),
         changed(report, "resident_bytes", lambda: 0),
@@ -276,7 +278,7 @@ def _without_figures_of_the_machine() -> Iterator[None]:
 def _shape_of(plan: TrialPlan) -> Shape:
     times = shipped() if plan.has_shipped_times else _SHORT_TIMES
     aims_at_proof = any(act.at.startswith("proof") for episode in plan.episodes for act in episode.acts)
-    # A frequent exchange would hide the bugs that it repairs, but a proof waits for one.
+    # Frequent anti-entropy would hide bugs by repairing their damage, but a tombstone proof waits for it.
     exchange_ms = (times if plan.seed % 2 or aims_at_proof else shipped()).exchange_interval_ms
     return replace(
         times,
@@ -296,8 +298,8 @@ def simulate(
     """Run a trial in the simulator.
 
     Args:
-        tell: Takes each line of the story: requests, acts, and the logs of nodes.
-        messages: Whether the story also has all messages and disk operations.
+        tell: Called with each line of the timeline: requests, acts, and the logs of nodes.
+        messages: Whether the timeline also has all messages and disk operations.
     """
     # The disks of a formed cluster depend only on its members, so most trials find them cached.
     disks = formed_disks(Shape(nodes=plan.nodes, zones=plan.sites, processes=plan.processes[: plan.nodes]))

@@ -17,21 +17,22 @@ _LOCAL: Final = {"r": "local", "w": "local"}
 _KINDS: Final = {"one site": 5, "home": 4, "all sites": 1, "each": 2, "majority": 2, "majority at home": 1}
 _ACTS: Final = ("cut_site", "cut_site", "thin_link", "move_home")
 _FAILBACK_SHARE: Final = 0.4
-"""The share of the trials that begin with a cut between sites, which no other fault can excuse."""
+"""The share of the trials that begin with a cut between sites, so no other fault excuses anomalies."""
 
 
 def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
     """Give the buckets of a plan the properties of sites, and add faults of whole sites to its episodes."""
     episodes = [
         replace(
-            one, acts=(*one.acts, Act(rng.choice(_ACTS), round(rng.expovariate(2), 3), rng.getrandbits(30)))
+            episode,
+            acts=(*episode.acts, Act(rng.choice(_ACTS), round(rng.expovariate(2), 3), rng.getrandbits(30))),
         )
-        if rng.random() < 0.5 and one.acts[0].kind != "copy_back"
-        else one
-        for one in plan.episodes
+        if rng.random() < 0.5 and episode.acts[0].kind != "copy_back"
+        else episode
+        for episode in plan.episodes
     ]
     sites = [f"z{number}" for number in range(plan.sites)]
-    buckets = [_place(rng, one, sites) for one in plan.buckets]
+    buckets = [_place(rng, bucket, sites) for bucket in plan.buckets]
     if rng.random() < _FAILBACK_SHARE and not plan.absent:
         properties: dict[str, Any] = {"n": dict.fromkeys(sites, 2), "home": rng.choice(sites)}
         properties |= _LOCAL if rng.random() < 0.9 else {"consistent": True}
@@ -47,7 +48,7 @@ def _place(rng: random.Random, bucket: BucketPlan, sites: list[str]) -> BucketPl
     properties: dict[str, Any] = dict(bucket.properties)
     if rng.random() < 0.85:
         properties["n"] = {
-            one: rng.choice((2, 2, 2, 3, 3, 1) if one == site else (2, 2, 2, 3)) for one in sites
+            name: rng.choice((2, 2, 2, 3, 3, 1) if name == site else (2, 2, 2, 3)) for name in sites
         }
     if kind == "majority" or properties.keys() & {"r", "w", "pr"}:
         return replace(bucket, properties=properties)
@@ -89,7 +90,7 @@ def quorums_intersect(
     if (
         len(cut_off) < 2
         and all(copies.values())
-        and 1 not in [copies.get(trial.sites[one]) for one in cut_off]
+        and 1 not in [copies.get(trial.sites[node]) for node in cut_off]
     ):
         return True
     if not bucket.site or not copies[bucket.site]:
@@ -97,4 +98,6 @@ def quorums_intersect(
     # A site needs no other site while its own nodes are linked, or all but one of three replicas.
     here = [name for name in trial.ports if trial.sites[name] == bucket.site]
     paths = [path for path in permutations(here, 2) if path in broken]
-    return not paths or (copies[bucket.site] > 2 and any(all(one in path for path in paths) for one in here))
+    return not paths or (
+        copies[bucket.site] > 2 and any(all(node in path for path in paths) for node in here)
+    )

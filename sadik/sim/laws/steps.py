@@ -1,7 +1,7 @@
 """Recognizes protocol steps in the simulator's traffic, so that a fault can be aimed at one.
 
 A step lasts about a millisecond, so a fault at a random time almost never hits it. The first word of a step's
-name is its protocol. Most names derive from the message types, so a new step joins the campaign by itself.
+name is its protocol. Most names derive from the message types, so a new step is covered automatically.
 """
 
 from __future__ import annotations
@@ -115,14 +115,14 @@ class StepWatcher:
         """Wait for a step, and return the node that sends or receives it. Empty after the timeout."""
         # Updates are frequent, and the first ones after a pause of the clients are always alike.
         skips = iter(range(rng.randrange(16) if step.startswith("update") else rng.choice((0, 0, 1))))
-        found = await self._wait(lambda event: event.name == step and next(skips, None) is None, timeout_s)
-        if found is None:
+        observed = await self._wait(lambda event: event.name == step and next(skips, None) is None, timeout_s)
+        if observed is None:
             return ""
-        if found.receiver and (moment := rng.choice(_MOMENTS)):
-            awaited = _Event(moment, found.receiver, request=found.request if moment == "reply" else 0)
+        if observed.receiver and (moment := rng.choice(_MOMENTS)):
+            awaited = _Event(moment, observed.receiver, request=observed.request if moment == "reply" else 0)
             await self._wait(lambda event: event == awaited, _MOMENT_TIMEOUT_S)
-            return node_of(rng.choice((found.process, found.receiver, found.receiver)))
-        return node_of(found.process if rng.random() < 0.8 else found.receiver or found.process)
+            return node_of(rng.choice((observed.process, observed.receiver, observed.receiver)))
+        return node_of(observed.process if rng.random() < 0.8 else observed.receiver or observed.process)
 
     async def _wait(self, matches: Callable[[_Event], bool], timeout_s: float) -> _Event | None:
         future: asyncio.Future[_Event] = asyncio.get_running_loop().create_future()

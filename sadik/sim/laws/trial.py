@@ -60,33 +60,38 @@ class Periods:
 class Trial:
     """One trial: its plan, its cluster as clients know it, and its verdict.
 
+    The nemesis and ``Outages`` open and close the ``Periods``. The checks consult them to decide whether an
+    anomaly was permitted at the time of a request.
+
     Args:
-        now_ms: Gives the true Unix time.
-        tell: Takes each line of the trial's story.
+        now_ms: Returns the true Unix time.
+        tell: Called with each line of the trial's timeline.
 
     Attributes:
-        ports: The nodes that clients may ask, which includes those that are down.
-        is_over: Whether the applications should stop their work.
-        troubled: The periods from the start of an act until the cluster has recovered.
-        sloppy: The periods in which two quorums of a plain bucket may have no replica in common, because a
-            fallback may answer, or a replica has lost its data.
-        split: The periods in which even an update may miss another one, because fallbacks may answer for most
-            of a key's primaries, or a replica has lost its data.
+        ports: The nodes that clients may contact, including those that are down.
+        is_over: Whether the workloads should stop.
+        troubled: The fault periods, each from the start of an act until the cluster has recovered.
+        sloppy: The periods in which two quorums of an eventually consistent bucket may not intersect, because
+            a fallback may answer, or a replica has lost its data.
+        split: The periods in which even an update may miss another one, because fallbacks may answer for a
+            majority of a key's primaries, or a replica has lost its data.
         strayed: By bucket with ``local`` quorums, the periods in which those may not intersect.
         severed: The periods in which a cut between sites, or its end, is the only fault. Each site that takes
-            over can reach the writes of the period, so a client that stays with its node sees all its own.
-        holds_tickets: The clients of ``tickets`` wait, so that their writes reach the connected sites.
+            over can reach the writes of the period, so a client that stays with its node reads all its own
+            writes.
+        holds_tickets: Whether the clients of ``tickets`` pause, so that their writes reach the connected
+            sites.
         sites: The site of each machine; empty without sites.
-        leavers: The nodes that have been told to leave the layout at any time.
-        muted: The periods in which any subscriber may miss an event, or get it twice. No replica may be left
-            that knows of the event, or a bucket is copied.
+        leavers: The nodes that have been asked to leave the layout at any time.
+        muted: The periods in which any subscriber may miss a keyspace event, or get it twice. No replica that
+            knows of the event may be left, or a bucket is being copied.
         cut_off: By node, the periods in which it may lack a link, so that its subscribers miss messages.
         paused: By node, the periods in which it is frozen and reads no input.
         flushes: By bucket, the FLUSHDB commands that were not refused.
         overloaded: The node that crowds of clients should use now, or an empty name.
         stirs: The number of calls of ``stir``.
         episodes_ended: The number of episodes that are over.
-        ever_plain: The buckets that have been plain at any time.
+        ever_plain: The buckets that have been eventually consistent at any time.
         slowest_ms: The longest round trip that any link has had.
     """
 
@@ -102,22 +107,26 @@ class Trial:
         self.slowest_ms = plan.link_ms
         self.troubled, self.sloppy, self.split = Periods(), Periods(), Periods()
         self.muted, self.severed = Periods(), Periods()
-        self.strayed = {one.name: Periods() for one in plan.buckets if one.properties.get("r") == "local"}
+        self.strayed = {
+            bucket.name: Periods() for bucket in plan.buckets if bucket.properties.get("r") == "local"
+        }
         self.sites: dict[str, str] = {}
         self.leavers: set[str] = set()
-        self._buckets = {one.name: one for one in plan.buckets}
+        self._buckets = {bucket.name: bucket for bucket in plan.buckets}
         self.cut_off: defaultdict[str, Periods] = defaultdict(Periods)
         self.paused: defaultdict[str, Periods] = defaultdict(Periods)
         self.flushes: defaultdict[str, list[Call]] = defaultdict(list)
         self.overloaded = ""
         self.stirs = self.episodes_ended = 0
         self._stirred = asyncio.Event()
-        self.ever_plain = {one.name for one in plan.buckets if not one.properties.get("consistent")}
-        self._anywhere = {one.name for one in plan.buckets if one.properties.get("updates") == "anywhere"}
+        self.ever_plain = {bucket.name for bucket in plan.buckets if not bucket.properties.get("consistent")}
+        self._anywhere = {
+            bucket.name for bucket in plan.buckets if bucket.properties.get("updates") == "anywhere"
+        }
         self.verdict = Verdict(plan.seed)
 
     def patience_s(self, beats: float) -> float:
-        """A client's time for a reply. Slow links add to it as they add to the time limits of nodes."""
+        """A client's reply timeout. Slow links extend it just as they extend the timeouts of nodes."""
         return beats * self.plan.beat_s + extra_ms_for(self.slowest_ms, REQUEST_ROUND_TRIPS) / 1000
 
     async def wait(self, beats: float) -> None:
@@ -137,7 +146,7 @@ class Trial:
         self._stirred.clear()
 
     def note(self, text: str) -> None:
-        """Add a line to the story."""
+        """Add a line to the trial's timeline."""
         if self.tell is not None:
             self.tell(text)
 
@@ -154,7 +163,7 @@ class Trial:
         return [name for name in self.ports if self.sites.get(name) == site] or list(self.ports)
 
     def _meets(self, periods: Periods, bucket: str, start_ms: float, end_ms: float) -> bool:
-        """Whether a time meets the periods of the whole cluster, or those that a bucket has instead."""
+        """Whether an interval overlaps the cluster's ``periods``, or those that replace them for a bucket."""
         if bucket in self.strayed:
             if self.strayed[bucket].meets(start_ms, end_ms):
                 return True
@@ -171,18 +180,19 @@ class Trial:
         return self._meets(self.split, bucket, start_ms, end_ms)
 
     def must_order(self, bucket: str, start_ms: float, end_ms: float) -> bool:
-        """Whether the acknowledged updates of some time must have one order."""
+        """Whether the acknowledged updates within an interval must be totally ordered."""
         return bucket not in self._anywhere and not self.is_split(bucket, start_ms, end_ms)
 
     def report(self, law: Law, text: str, bucket: str = "", *, must_hold: bool | None = None) -> None:
-        """Record a breach.
+        """Record a breach of a law.
 
         Args:
-            must_hold: Whether law 4 fails the trial. By default it does only in a bucket that was never
-                plain, because the breach may follow from a split, a sloppy read or an unknown outcome.
+            must_hold: Whether a breach of law 4 fails the trial. By default it does only in a bucket that was
+                always strongly consistent. Elsewhere it may follow from a network partition, a sloppy read or
+                an unknown outcome.
         """
         must_hold = bucket not in self.ever_plain if must_hold is None else must_hold
         is_counted = law is Law.ORDER and not must_hold
         findings = self.verdict.counted if is_counted else self.verdict.violations
-        if sum(one.law is law for one in findings) < _FINDINGS_MAX:
+        if sum(finding.law is law for finding in findings) < _FINDINGS_MAX:
             findings.append(Finding(law, text))

@@ -9,7 +9,12 @@ from typing import NamedTuple
 
 
 class Law(StrEnum):
-    """A promise that a trial checks. The first six are the laws of ``docs/consistency.md``."""
+    """A guarantee that a trial checks. The first six are the laws of ``docs/consistency.md``.
+
+    ``KEPT``: acknowledged writes persist. ``GONE``: deleted and expired data never reappears. ``ENDS``: data
+    expires when its TTL elapses. ``ORDER``: a key's updates are totally ordered. ``NO_TRAP``: every state is
+    recoverable. ``RIGHTS``: no data reaches a user without permission.
+    """
 
     KEPT = "1 kept"
     GONE = "2 gone"
@@ -20,7 +25,7 @@ class Law(StrEnum):
     HONEST = "honest answers"
     """A refused write has no effect, and a reply shows only data that a client has written."""
     NO_BUG = "no exception"
-    """No node raises an unexpected exception, or ends by itself without a damaged disk."""
+    """No node raises an unexpected exception, or exits on its own without a damaged disk."""
 
 
 class Finding(NamedTuple):
@@ -36,8 +41,8 @@ class Verdict:
 
     Attributes:
         violations: The breaches that fail the trial.
-        counted: The breaches of law 4 in plain buckets that follow from a split, a sloppy read or an
-            unknown outcome.
+        counted: The tolerated breaches: those of law 4 in eventually consistent buckets that follow from a
+            network partition, a sloppy read or an unknown outcome.
         counts: The numbers of requests by outcome, of acts by kind, and of checks by law.
         hash: The hash of a simulated trial's events, which is the same whenever the trial runs.
     """

@@ -33,4 +33,4 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     *(Commands, Drafts, Flushes, Journals, Orders, Tickets, Bursts, BankRun, Administration),
     *(Logins, PythonCalls, PythonCounters),
 )
-WORKLOADS: Final = {one.name: one for one in _ALL}
+WORKLOADS: Final = {workload.name: workload for workload in _ALL}

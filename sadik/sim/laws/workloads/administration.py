@@ -39,7 +39,7 @@ Read = tuple[MetadataHistory, Call, Mapping[str, Any]]
 
 
 class Administration(Workload):
-    """Changes follow each other at once, race, and continue on both sides of a network partition."""
+    """Metadata changes in quick succession, concurrently, and on both sides of a network partition."""
 
     name = "administration"
     weight = 0

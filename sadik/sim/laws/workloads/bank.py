@@ -1,7 +1,8 @@
 """Transfers between accounts, by WATCH and by a script.
 
-An account holds its balance and the name of its last transfer. Each transfer writes into a journal which
-transfers it has followed. So the journal shows if two updates have missed each other.
+An account holds its balance and the name of its last transfer. Each transfer records in a journal the
+previous transfer of both its accounts. So the journal reveals a lost update: two transfers with the same
+predecessor.
 """
 
 from __future__ import annotations
@@ -119,7 +120,7 @@ class Bank(Workload):
 
 
 class BankRun(Bank):
-    """A crowd makes transfers at an overloaded node. Most of it times out and returns, so the node sheds."""
+    """A crowd makes transfers at an overloaded node. Most time out and retry, so the node sheds load."""
 
     name = "bank run"
     weight = 0

@@ -1,4 +1,4 @@
-"""Caches: a bucket that evicts, and copies of values that clients keep until they are invalidated."""
+"""Cache workloads: a bucket that evicts, and client-side caching with invalidation messages."""
 
 from __future__ import annotations
 
@@ -62,10 +62,10 @@ class Cache(Workload):
 
 
 class TrackingClient:
-    """A client that keeps the values that it has read, as redis-py's cache does.
+    """A client that caches the values that it has read, as redis-py's client-side cache does.
 
     Attributes:
-        kept: The reads that no invalidation has ended. None stands for a read under way.
+        kept: By key, the cached read that has not been invalidated. None stands for a read in flight.
     """
 
     def __init__(self, workload: Workload) -> None:
@@ -84,7 +84,7 @@ class TrackingClient:
         self.kept.clear()
 
     async def read(self, key: str) -> None:
-        """Read a key, unless its value is kept."""
+        """Read a key, unless its value is cached."""
         if not self.node:
             self.client.close()
             tracking = await self.client(
@@ -101,7 +101,7 @@ class TrackingClient:
 
 
 class ClientCaches(Workload):
-    """Clients keep prices, and another client changes them. In the end no client keeps an old price."""
+    """Clients cache prices, and another client changes them. In the end no cached price is stale."""
 
     name = "client caches"
 

@@ -13,7 +13,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 
 _TOMORROW: Final = 1_000_000
 _MANY_JOBS: Final = 1100
-"""So many elements make a trim long enough for its shortcut."""
+"""With this many elements, a range removal is long enough to use its optimized path."""
 
 
 class Carts(Workload):
@@ -48,7 +48,7 @@ class Carts(Workload):
                     cart[0].removed(await laptop(*remove(cart[0].key, item := rng.choice(items))), item)
                 await self.trial.idle(rng.uniform(0, 0.5 + len(self._carts) / self.trial.plan.stamina))
                 if draw < 0.4:
-                    # If the race has only hidden the item, the next one shows it again.
+                    # If the race has only hidden the item, adding another one makes it visible again.
                     await self.read_ledger(phone, *cart)
                     items.append(await self._add(phone, *cart))
                 if draw < 0.4 or rng.random() < 0.5:
@@ -101,7 +101,7 @@ class Schedule(Workload):
             self._jobs.added(await client("ZADD", "schedule", _TOMORROW, job := self.unique("later")), job)
 
     async def _trim_late(self) -> None:
-        # Only elements of some age can go by the shortcut.
+        # Only elements of a certain age can be removed by the optimized path.
         await self.trial.wait(self.rng.uniform(3, 7))
         await self.repeat(self._trim, 2)
 

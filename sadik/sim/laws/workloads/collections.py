@@ -67,13 +67,13 @@ STRING: Final = Kind(
 
 
 def _bits(total: str | None) -> list[str]:
-    return [f"v{place}" for place in range(VALUES_MAX + 1) if int(total or 0) >> place & 1]
+    return [f"v{bit}" for bit in range(VALUES_MAX + 1) if int(total or 0) >> bit & 1]
 
 
 COUNTER: Final = Kind(
     lambda key, value: ("INCRBY", key, 1 << int(value[1:])), None, lambda key: ("GET", key), _bits
 )
-"""Each increment is another power of two, so the sum names the increments that it has."""
+"""A counter whose increments are distinct powers of two, so its value tells which it includes."""
 FIELD: Final = Kind(
     lambda key, value: ("HINCRBY", key, "field", 1 << int(value[1:])),
     None,

@@ -13,7 +13,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 
 
 class Commands(Workload):
-    """An acknowledged command has its whole effect, once and for good. A refused command has none."""
+    """An acknowledged command takes full effect, once and permanently. A refused command has none."""
 
     name = "commands"
     weight = 4

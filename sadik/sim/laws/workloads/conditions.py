@@ -18,7 +18,7 @@ _RELEASE: Final = (
 )
 _SWAP: Final = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('set', KEYS[1], ARGV[2]) end"
 _BACKDATED_BEATS: Final = 1.25
-"""Even after a takeover, an update is ordered before the blind writes of this time that it has missed."""
+"""Even after a takeover, an update is ordered before the blind writes it missed within this time."""
 _FIELDS: Final = "abcdefgh"
 
 
@@ -71,9 +71,9 @@ class Locks(Workload):
             for token, take in self._takes.items()
             if take.done
         }
-        for one, other in combinations(held, 2):
-            if max(held[one][0], held[other][0]) < min(held[one][1], held[other][1]):
-                self.report_disorder("two hold the lock", self._takes[one], self._takes[other])
+        for first, second in combinations(held, 2):
+            if max(held[first][0], held[second][0]) < min(held[first][1], held[second][1]):
+                self.report_disorder("two hold the lock", self._takes[first], self._takes[second])
         for read in [read for read in self._reads if read.done]:
             self.trial.verdict.counts["checked reads"] += 1
             if read.reply is not None:
@@ -112,7 +112,7 @@ class Settings(Workload):
         await (self._write_record if self.rng.random() < 0.25 else self._set)(client)
 
     async def _set(self, client: Client) -> None:
-        """In either order of the two writes, the administrator's value stays."""
+        """Race a conditional write against a SET. In either order, the SET's value must remain."""
         key = self.unique("setting:")
         if self.rng.random() < 0.25:
             rival = self._program("SET", key, "stale", "NX")

@@ -29,7 +29,7 @@ _TAKE_FIELD: Final = (
 
 
 class Counters(Workload):
-    """Counters, a field and a score that several clients raise by one."""
+    """Counters, a hash field and a score that several clients increment by one."""
 
     name = "counters"
 
@@ -89,7 +89,10 @@ class Counters(Workload):
         return next((call for call in calls if not call.done), calls[-1])
 
     def _is_within_reach(self, write: Call, update: Call, read: Call) -> bool:
-        """Return True if all calls have succeeded, and a new series is backdated below the blind write."""
+        """Whether the race can be checked: all calls succeeded, close in time, and without a fault.
+
+        Within ``SERIES_REACH``, a counter's new series is backdated below the blind write.
+        """
         trial = self.trial
         times = write.start_ms - trial.plan.skew_ms, read.end_ms
         return (
@@ -99,7 +102,7 @@ class Counters(Workload):
         )
 
     async def _count_everywhere(self, client: Client) -> None:
-        """Raise all counters at all nodes at once, which exposes a key that has two coordinators."""
+        """Increment all counters at all nodes at once, which exposes a key that has two coordinators."""
         commands = [increment for increment, _ in _COUNTERS.values()]
         for calls in await asyncio.gather(*(client.pipeline(commands, node) for node in self.nodes)):
             for key, call in zip(_COUNTERS, calls, strict=True):
@@ -128,7 +131,7 @@ class Counters(Workload):
 
 
 class Limiters(Workload):
-    """Rate limiters with a key for each window. No such key may stay."""
+    """Rate limiters with a key for each window. Every such key must expire."""
 
     name = "limiters"
     weight = 3
@@ -137,7 +140,7 @@ class Limiters(Workload):
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         super().__init__(trial, bucket, rng)
         self._ended: dict[str, Call] = {}
-        """For each key that must go, the command that has set its last time to live."""
+        """For each key that must expire, the command that set its last TTL."""
         self._longest_ms = self.in_ms(1)
 
     def threads(self) -> list[Thread]:

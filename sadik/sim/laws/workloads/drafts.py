@@ -52,11 +52,13 @@ class Drafts(Workload):
             for draft, call in zip(batch, await client.pipeline(commands), strict=True):
                 draft.calls.append(call)
 
-        await send([one.kind.add(one.key, "v0") for one in batch])
-        await send([one.kind.renew(one.key, self._ttl_ms) for one in batch])
+        await send([draft.kind.add(draft.key, "v0") for draft in batch])
+        await send([draft.kind.renew(draft.key, self._ttl_ms) for draft in batch])
         await self.trial.wait(rng.uniform(0, 0.3))
-        await send([(*one.kind.add(one.key, "v1"), *["KEEPTTL"] * (one.kind is STRING)) for one in batch])
-        await send([("PERSIST" if one.is_saved else "PTTL", one.key) for one in batch])
+        await send(
+            [(*draft.kind.add(draft.key, "v1"), *["KEEPTTL"] * (draft.kind is STRING)) for draft in batch]
+        )
+        await send([("PERSIST" if draft.is_saved else "PTTL", draft.key) for draft in batch])
         self._drafts += filter(self._is_decided, batch)
 
     def _is_decided(self, draft: _Draft) -> bool:
@@ -68,7 +70,7 @@ class Drafts(Workload):
     async def finish(self) -> None:
         await asyncio.sleep(self._ttl_ms / 1000)
         await self.wait_for_clocks()
-        reads = await self.audit_all([one.kind.read(one.key) for one in self._drafts])
+        reads = await self.audit_all([draft.kind.read(draft.key) for draft in self._drafts])
         for (key, kind, calls, is_saved), read in zip(self._drafts, reads, strict=True):
             self.trial.verdict.counts["checked reads"] += read.done
             values = sorted(kind.values(read))

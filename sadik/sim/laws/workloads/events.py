@@ -16,7 +16,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 
 
 class Events(Workload):
-    """The event ``expired`` counts as a read that finds nothing: the token must be over, and stay so."""
+    """The event ``expired`` counts as a read that finds nothing: the token must be gone, and stay gone."""
 
     name = "events"
     has_ttls = True

@@ -1,4 +1,4 @@
-"""Workloads that let every method of the Python client meet faults."""
+"""Workloads that exercise every method of the Python client under faults."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from sadik.sim.laws.workloads.workload import Thread
 
 
 class PythonCounters(Counters):
-    """Counters that handles raise. A write that the client sends twice would count twice."""
+    """Counters incremented through the Python client's handles. A write sent twice would count twice."""
 
     name = "python counters"
     weight = 0
@@ -32,7 +32,7 @@ class PythonCounters(Counters):
 
 
 class PythonCalls(Commands):
-    """A call returns the right result and has its effect once. Its error tells if it may have had any."""
+    """A call returns the right result and takes effect once. An error says if it may have been applied."""
 
     name = "python calls"
     weight = 0

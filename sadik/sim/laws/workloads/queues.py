@@ -33,7 +33,7 @@ return {id, data}
 
 
 class Queue(Workload):
-    """The records that all queues keep.
+    """The base class of the queue workloads, which records pushes and deliveries (*takes*).
 
     Attributes:
         pushes: The command that has added each job.
@@ -114,7 +114,7 @@ class ReliableQueue(Queue):
             if job in waiting.reply and takes:
                 self.report(Law.GONE, f"{job} was taken by {takes[0]}, but is back for {waiting}")
             elif job in active.reply and removal is not None and removal.done:
-                has_twin = len(takes) > 1 or any(one.start_ms < removal.end_ms for one in self.lost_takes)
+                has_twin = len(takes) > 1 or any(take.start_ms < removal.end_ms for take in self.lost_takes)
                 law = Law.ORDER if has_twin else self.unless_sloppy(Law.GONE, removal)
                 self.report(law, f"{job} was removed by {removal}, but is back for {active}")
             elif job in waiting.reply or job in active.reply:
@@ -164,11 +164,11 @@ class NumberedQueue(Queue):
             # The ids may have started again.
             return
         ids = list(numbers.reply.values())
-        stored = await self.auditor.pipeline([("HGET", _JOBS[4] + one, "data") for one in ids])
+        stored = await self.auditor.pipeline([("HGET", _JOBS[4] + job_id, "data") for job_id in ids])
         for (job, number), read in zip(numbers.reply.items(), stored, strict=True):
             if ids.count(number) > 1:
                 self._shared.add(job)
-                twins = [self.pushes[one] for one, other in numbers.reply.items() if other == number]
+                twins = [self.pushes[name] for name, other in numbers.reply.items() if other == number]
                 self.report_disorder(f"the id {number} was given twice", *twins)
                 if self.pushes[job].done and job not in done.reply and read.done and read.reply != job:
                     law = self.unless_split(Law.KEPT, *twins, read)
@@ -182,7 +182,7 @@ class NumberedQueue(Queue):
 
     def _law_of_loss(self, job: str, number: str) -> Law:
         """A worker may have popped the id of a job whose other writes had not reached its quorum."""
-        pops = [one for one in self._completions if one.unknown or (one.done and one.reply[:1] == [number])]
+        pops = [pop for pop in self._completions if pop.unknown or (pop.done and pop.reply[:1] == [number])]
         return Law.ORDER if pops and self.pushes[job].unknown else self.unless_sloppy(Law.KEPT, *pops)
 
 
@@ -250,7 +250,7 @@ class ConsumerGroup(Queue):
                     self._acknowledged.setdefault(job, call)
 
     def may_have_twins(self, job: str) -> bool:
-        """An entry is delivered again if its pending entry has come without it."""
+        """An entry is delivered again if its pending-entry record has arrived without it."""
         return bool(self.lost_takes) or self.pushes[job].unknown
 
     async def finish(self) -> None:

@@ -1,4 +1,4 @@
-"""A ranking that is built under another name, and then put in the place of the old one."""
+"""A ranking that is built under a temporary key, and then atomically replaces the old one."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Rankings(Workload):
         if self._large_left and self.rng.random() < 0.3:
             self._large_left, size = self._large_left - 1, _LARGE
         draft = f"{{ranking}}:{edition}"
-        members = [word for place in range(size) for word in (place, f"{edition}:{place}")]
+        members = [word for rank in range(size) for word in (rank, f"{edition}:{rank}")]
         if not (await client("ZADD", draft, *members)).done:
             return
         words = self.rng.choice(
@@ -80,11 +80,11 @@ class Rankings(Workload):
         before = [swap for swap, _ in self._swaps.values() if swap.done and swap.end_ms < read.start_ms]
         if not editions:
             return (Law.KEPT, f"the ranking of {before[-1]} is missing") if before else None
-        known = [one for one in editions if not self._swaps[one][0].unknown]
+        known = [edition for edition in editions if not self._swaps[edition][0].unknown]
         if len(editions) > 1 and len(known) < 2:
             # A swap with an unknown outcome may merge with another one, which must still be whole.
             sizes = Counter(member.partition(":")[0] for member in read.reply)
-            is_whole = all(sizes[one] == self._swaps[one][1] for one in known)
+            is_whole = all(sizes[edition] == self._swaps[edition][1] for edition in known)
             return Law.ORDER if is_whole else Law.KEPT, f"the editions {dict(sizes)} are mixed"
         swap, size = self._swaps[editions[0]]
         if swap.refused:

@@ -61,21 +61,23 @@ class Sessions(Workload):
         """Only renew some sessions. No read repairs their replicas until the episode is over."""
         episodes_ended = self.trial.episodes_ended
         while not self.trial.is_over and self.trial.episodes_ended == episodes_ended:
-            renewals = await client.pipeline([kind.renew(one.key, self._ttl_ms) for one, kind, _ in sessions])
+            renewals = await client.pipeline(
+                [kind.renew(ledger.key, self._ttl_ms) for ledger, kind, _ in sessions]
+            )
             for (ledger, _, _), renewal in zip(sessions, renewals, strict=True):
                 _note_renewal(ledger, renewal)
             await self._pause()
         for ledger, kind, _ in sessions:
             await self.read_ledger(client, ledger, kind)
 
-    async def _user(self, fickleness: float) -> None:
-        """Use sessions, one after another. ``fickleness`` is the chance to leave instead of a request."""
+    async def _user(self, leave_chance: float) -> None:
+        """Use one session after another. ``leave_chance`` is the chance to leave instead of a request."""
         client, rng = self.any_client(), self.rng
         while not self.trial.is_over:
             ledger, kind, values = await self._log_in(client)
             while not (self.trial.is_over or ledger.is_blurred) and ledger.count < VALUES_MAX - 1:
                 await self._pause()
-                if rng.random() >= fickleness:
+                if rng.random() >= leave_chance:
                     await self._request(client, ledger, kind, values)
                 elif rng.random() < 0.5:
                     ledger.deleted(await client.retry("DEL", ledger.key))

@@ -31,7 +31,7 @@ _ROUTES: Final = ("/v1/kv/{}", "/v1/lines/{}", "/v1/buckets/{}", "/v1/overview",
 
 
 class Tenants(Workload):
-    """The user ``sam`` may write the buckets ``s*``, which would include the inner ones by their names."""
+    """The user ``sam`` may write the buckets ``s*``, a pattern that also matches internal buckets."""
 
     name = "tenants"
 

@@ -1,4 +1,4 @@
-"""Counters that only one client uses, so that no write of a network partition has a concurrent one."""
+"""Counters with a single client each, so no write during a network partition has a concurrent one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.sim.laws.workloads.workload import Thread, Workload
 
 
 class Tickets(Workload):
-    """Each client stays with one node, draws numbers from its own counter, and must never fall behind."""
+    """Each client sticks to one node and increments its own counter, which must never go backwards."""
 
     name = "tickets"
     weight = 0

@@ -1,4 +1,9 @@
-"""The base class of workloads."""
+"""The base class of the campaign's workloads.
+
+``running.py`` calls ``prepare``, runs ``threads`` during the faults, and after recovery calls ``finish``,
+``read_again`` and ``check``. A *thread* is a coroutine that models one thread of the application. An *audit*
+is a final read.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ class Workload(ABC):
     Attributes:
         weight: The workload's chance to be drawn, in relation to the others.
         needs_tags: Whether it uses several keys of one tag in a command.
-        needs_siblings: Whether its bucket must stay plain.
+        needs_siblings: Whether its bucket must stay eventually consistent.
         evicts: Whether it needs a cache, which it keeps full.
         has_ttls: Whether its keys have TTLs, so that a volatile policy may evict them.
         properties: The initial properties of its bucket.
@@ -50,7 +55,7 @@ class Workload(ABC):
 
     def __init__(self, trial: Trial, bucket: str, rng: random.Random) -> None:
         self.trial, self.bucket, self.rng = trial, bucket, rng
-        (plan,) = (one for one in trial.plan.buckets if one.name == bucket)
+        (plan,) = (candidate for candidate in trial.plan.buckets if candidate.name == bucket)
         self.properties = decode_properties(msgspec.json.encode(plan.properties))
         self._is_flushed = "flushes" in plan.workloads
         self._ledgers: list[Ledger] = []
@@ -72,7 +77,7 @@ class Workload(ABC):
         """Read all keys, after the cluster has recovered."""
 
     async def read_again(self) -> None:
-        """Read all keys once more, after the nodes had time to forget deletes."""
+        """Read all keys once more, after the nodes have had time to purge tombstones."""
         await self.finish()
 
     def check(self) -> None:
@@ -137,9 +142,10 @@ class Workload(ABC):
             self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket, must_hold=must_hold)
 
     def report_disorder(self, text: str, *calls: Call) -> None:
-        """Report updates that have missed each other. Two acknowledged ones may do so only in a split.
+        """Report updates that have missed each other.
 
-        An update may miss one with an unknown outcome. The caller must then check that it was not lost.
+        Two acknowledged updates may do so only during a network partition. An update may also miss one with
+        an unknown outcome. The caller must then check that it was not lost.
         """
         done = [call for call in calls if call.done]
         must_hold = self.bucket not in self.trial.ever_plain or (len(done) > 1 and self._must_order(done))
@@ -150,18 +156,18 @@ class Workload(ABC):
         return self.trial.must_order(self.bucket, *times)
 
     def unless_split(self, law: Law, *calls: Call) -> Law:
-        """The broken law. It is law 4 if a key may have had two coordinators during or between the calls."""
+        """Return ``law``, or law 4 if a key may have had two coordinators during or between the calls."""
         return law if self._must_order(calls) else Law.ORDER
 
     def unless_sloppy(self, law: Law, *calls: Call) -> Law:
-        """The broken law. It is law 4 if one of the calls may have missed an acknowledged write."""
+        """Return ``law``, or law 4 if one of the calls may have missed an acknowledged write."""
         is_explained = any(self.trial.is_sloppy(self.bucket, call.start_ms, call.end_ms) for call in calls)
         return Law.ORDER if is_explained else law
 
     async def repeat(
         self, step: Callable[[Client], Awaitable[object]], beats: float, client: Client | None = None
     ) -> None:
-        """Repeat a step until the trial is over. The pauses begin at ``beats`` in the mean, and grow."""
+        """Repeat a step until the trial is over. The pauses average ``beats`` at first, and then grow."""
         trial, client = self.trial, client or self.any_client()
         steps = stirs = fast_until = 0
         while not trial.is_over:
@@ -173,9 +179,9 @@ class Workload(ABC):
             await trial.idle(self.rng.uniform(0, 2 * beats * slowdown))
 
     async def race(self, first: Awaitable[Any], second: Awaitable[Any]) -> list[Any]:
-        """Begin a request at any moment of another one, and return both results.
+        """Start ``second`` at a random moment during ``first``, and return both results.
 
-        The last race tells how long the first request will take.
+        The duration of ``first`` is estimated from the previous race.
         """
         # The trial's clock may leap by minutes during a race.
         now_s = asyncio.get_running_loop().time
