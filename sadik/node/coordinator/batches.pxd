@@ -36,11 +36,11 @@ cdef class Batches:
     cpdef bint meets_cold_records(self) except -1
     @cython.locals(flight=Flight)
     cpdef submit(self, Batch batch, stops, done, options=*, int64_t deadline_ns=*)
-    @cython.locals(found=int)
+    @cython.locals(route_flags=int)
     cpdef run(self, Flight flight, source)
     @cython.locals(batch=Batch)
     cdef bint _admit(self, Flight flight, source) except -1
-    @cython.locals(found=int, routed=int, last_rules=tuple, span=BatchSpan)
+    @cython.locals(route_flags=int, routed=int, last_rules=tuple, span=BatchSpan)
     cpdef route(self, Flight flight, source)
     cdef _rules_of(self, bucket, options)
     cdef _apply(self, Flight flight, source)
@@ -54,4 +54,4 @@ cdef class Batches:
 
 
 @cython.locals(i=Py_ssize_t)
-cdef _with_place(Batch batch, unsigned char place)
+cdef _with_place(Batch batch, unsigned char coordination)

@@ -1,22 +1,25 @@
-"""The way of every batch through its coordinator: route, apply, and ask the other nodes.
+"""Request coordination (Dynamo 4.5): route a batch, apply it locally, and send it to the replicas.
 
-The way is the same for batches of clients and for batches that other nodes forward, and for a cluster of any
-size. Kernels do the work for each operation.
+Every batch takes this path, in a cluster of any size. Batches come from clients (``submit``) and from other
+nodes (``forwards.py``). Kernels do the work for each operation. ``__init__.py`` defines run, share and
+ticket.
 
-- *Route*: one of its primaries coordinates each operation. If that is another node, the operation is sent
-  there, except for ``direct_reads.py``. An operation that cannot get its quorum now is refused at once.
-- *Apply*: the local replica does its part first.
-- *Ask*: ``quorum_tracker.py`` sends each node its share, counts the replies, and answers.
+- *Route*: one of the key's primaries coordinates each operation. If that is another node, the operation is
+  forwarded to it, except for ``direct_reads.py``. An operation that cannot reach its quorum with the live
+  nodes is rejected immediately. The column ``Batch.places`` records who coordinates each operation.
+- *Apply*: the local replica executes its operations before anything is sent.
+- *Ask*: ``quorum_tracker.py`` sends each node its share, counts the replies, and answers the clients.
 
-Some operations leave their batch, and their answers come back into it:
+Some operations run separately, and their results are copied back into the original batch:
 
-- An update needs the old value, so R replicas are asked for its key first (``updates.py``).
-- No primary can be reached, so this node coordinates as a fallback (``fallback.py``).
-- The bucket has a protocol of its own (``protocol.py``).
+- An update needs the old value, so its key is first read from R replicas (``updates.py``).
+- If no primary is reachable, this node coordinates as a fallback (``fallback.py``).
+- A strongly consistent bucket has its own replication protocol (``protocol.py``).
 
-An operation whose record is not in the page cache is left undone, because only its caller can wait.
+An operation whose record is *cold* (not in the page cache) gets the status AGAIN, because only its caller can
+wait for the disk.
 
-Nothing here knows the event loop. The callers bring views, lost links and ticks.
+This module does not use the event loop. Its callers report new views, broken links and timer ticks.
 
 This module is compiled (``batches.pxd``).
 """
@@ -61,14 +64,14 @@ from sadik.storage.engine import ReadBatch
 from sadik.storage.service import SyncService
 
 Rules = tuple[quorum.Table, int, int, int, int, int, int]
-"""The replicas of a bucket, its R, W, PR and PW, and the W and PW of its next replicas."""
+"""A bucket's routing table, its R, W, PR and PW, and the W and PW of its replicas after a rebalancing."""
 
 TICK_MS: Final = 50
-"""A coordinator looks this often for overdue requests, and repeats misrouted ones."""
+"""The interval at which a coordinator checks for timeouts, and retries misrouted operations."""
 TIMEOUT_MS_MAX: Final = 1 << 40
-"""A longer timeout is cut to these 35 years, so that its deadline fits 64 bits."""
+"""Longer timeouts are capped at these 35 years, so that a deadline fits in 64 bits."""
 
-# The compiled module keeps these numbers where no lookup is needed.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _TIMEOUT_MS_MAX: Final = TIMEOUT_MS_MAX
 _CLIENT: Final = quorum.CLIENT
 _PEER: Final = quorum.PEER
@@ -83,21 +86,23 @@ _HAS_UPDATES: Final = quorum.HAS_UPDATES
 
 
 class Batches:
-    """Coordinates batches: it routes their operations, applies them here, and sends them to other nodes.
+    """Coordinates batches: it routes their operations, applies them locally, and replicates them.
 
     Attributes:
-        view: The layout and who is up.
-        routes: The coordinators in that view.
-        layout_mark: ``Layout.mark`` of that view.
-        is_alone, tag, has_earlier: Copies from the view and the routes, for each request.
-        has_others, has_sites: Batches may wait for other nodes, and for other sites.
-        touched: The keys that were used since a takeover.
-        awake_until_ns: A later time shows that the event loop was blocked since its last tick.
-        now_ns: Gives the monotonic time.
-        quorums: Has the batches that wait for answers.
-        updates: Reads keys from R replicas, and writes them then.
-        on_behind: Called with a node whose request shows that it knows another layout than this node.
-        may_forward_contexts: Returns False while a linked node may be too old for operations with a context.
+        view: The current layout and set of live nodes.
+        routes: The coordinator of each partition in that view.
+        layout_mark: ``Layout.mark`` of that view. A newer layout has a higher mark.
+        is_alone, tag, has_earlier: Copied from ``view`` and ``routes``, because every request reads them.
+        has_others, has_sites: Whether a batch may have to wait for other nodes, and for other sites.
+        touched: The keys used since a takeover, with which a former coordinator detects conflicts.
+        awake_until_ns: If the monotonic clock is past this time, the event loop has been blocked since its
+            last tick, and the process may have been paused (``waking.py``).
+        now_ns: Returns the monotonic time.
+        quorums: Tracks the batches that are waiting for replies.
+        updates: Runs read-modify-writes: a quorum read, followed by the write.
+        on_behind: Called with a peer whose request shows that it has a different layout than this node.
+        may_forward_contexts: Returns False while a connected peer may run a version that is too old to accept
+            forwarded operations with a causal context.
     """
 
     def __init__(
@@ -153,11 +158,11 @@ class Batches:
 
     @property
     def bytes_held(self) -> int:
-        """An estimate of the memory that batches in flight take."""
+        """The estimated memory of the batches in flight."""
         return self.quorums.bytes_held
 
     def deadline_ns(self, options: RequestOptions | None = None) -> int:
-        """The monotonic time at which a request that begins now is over."""
+        """Return the monotonic time at which a request that starts now times out."""
         timeout_ms = self._timeout_ms if options is None or options.timeout_ms is None else options.timeout_ms
         return monotonic_ns(self._store.clock) + min(timeout_ms, _TIMEOUT_MS_MAX) * 1_000_000
 
@@ -165,61 +170,63 @@ class Batches:
         self.protocol = protocol
 
     def set_timeout(self, timeout_ms: int) -> None:
-        """Change the timeout of requests that bring none."""
+        """Change the default timeout, which applies to requests that do not specify one."""
         self._timeout_ms = timeout_ms
 
     def overload(self) -> Overloaded | None:
-        """The refusal of new requests while too many wait for other nodes."""
+        """Return the error for new requests if the batches in flight exceed their memory limit, or None."""
         if self.quorums.bytes_held <= self._bytes_max:
             return None
         return Overloaded("too many requests wait for other nodes; try again later")
 
     def meets_cold_records(self) -> bool:
+        """Return True if recent reads have met records that are not in the page cache."""
         return self._store.cold_reads.is_active
 
     def refuse(self, flight: Flight, error: SadikError) -> None:
-        """Give all operations of a batch the same error, before anything is done."""
+        """Fail all operations of a batch with the same error, before any of them has run."""
         self._instruments.refused.value += flight.batch.count
         refusals.refuse(flight.batch, error)
 
-    # Layouts, links and time.
+    # Events: new routes, broken links and timer ticks.
 
     def on_routes(self, routes: Routes) -> None:
-        """The layout, who is up, or a coordinator has changed."""
+        """Adopt new routes, after a change of the layout, of the live nodes or of a coordinator."""
         self.routes, self.view = routes, routes.view
         self.layout_mark = self.view.layout.mark
         self.is_alone, self.tag, self.has_earlier = self.view.alone, routes.tag, routes.has_earlier
         self._store.backdating.note_unreachable(self.view.up.count(False))
         self._has_replicas = len(self.view.nodes) > 1
         self.has_others, self.has_sites = not self.is_alone, len(self.view.site_names) > 1
-        # The properties of the bucket that was routed last, and the rules that follow from them.
+        # A one-entry cache: the properties of the most recently routed bucket, and its table and quorums.
         self._last_rules: tuple[BucketProperties, Rules] | None = None
         self.quorums.on_routes(routes)
 
     def oldest_view(self) -> int:
-        """The number of the oldest view by which a batch in flight was routed, or of the current view."""
+        """Return the number of the oldest view that routed a batch in flight, or else the current one."""
         return next(iter(self.quorums.flying.values()), self.view.number)
 
     def check_layout(self, node: NodeId, mark: int) -> None:
-        """Compare layouts with a node that has forwarded something.
+        """Compare this node's layout with that of a peer that has forwarded a request.
 
         Args:
-            mark: ``Layout.mark`` of the layout by which that node has chosen this one.
+            mark: ``Layout.mark`` of the layout by which the peer chose this node as coordinator.
         Raises:
-            Misrouted: This node does not know the layout yet. By an older one W may be fewer or other nodes.
+            Misrouted: The peer's layout is newer. Under this node's older layout, the write quorum might be
+                smaller or consist of other nodes.
         """
-        known = self.layout_mark
-        if mark != known:
+        own_mark = self.layout_mark
+        if mark != own_mark:
             self.on_behind(node)
-        if mark > known:
+        if mark > own_mark:
             raise Misrouted(f"node {self.node} does not know the newest layout yet; nothing was done")
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
-        """Give up the requests to a node. They may have arrived."""
+        """Abandon the outstanding requests to a disconnected node. It may still have received them."""
         self.quorums.unanswered.on_link_down(node, reason)
 
     def on_tick(self, now_ns: int) -> None:
-        """Repeat misrouted operations, ask others for slow reads, and give up overdue requests."""
+        """Retry misrouted operations, hedge slow reads, and time out overdue requests."""
         self._retry_misrouted(now_ns)
         self.quorums.on_tick(now_ns)
 
@@ -233,18 +240,18 @@ class Batches:
         options: RequestOptions | None = None,
         deadline_ns: int = 0,
     ) -> bool:
-        """Run the fast-path operations that clients of this node have sent in a turn.
+        """Run the fast-path operations that this node's clients have sent in one turn.
 
-        The batch belongs to the coordinator from now on. An operation with status AGAIN, LIMIT or CLOCK was
-        not done, and must be run by itself.
+        The coordinator takes ownership of the batch. An operation that ends with the status AGAIN, LIMIT or
+        CLOCK was not completed, and the caller must retry it on the slow path.
 
         Args:
-            stops: The end of each client's run.
-            done: Called once for each run, perhaps before this returns.
-            options: None leaves all to the buckets.
-            deadline_ns: 0 starts the timeout now.
+            stops: The exclusive end index of each client's run.
+            done: Receives each run exactly once, when it is decided. It may be called before this returns.
+            options: The quorums and timeout of the request. None uses the buckets' properties.
+            deadline_ns: The monotonic deadline. 0 starts the timeout now.
         Returns:
-            Whether some operation waits for another site.
+            Whether some operation needs a reply from another site.
         """
         count, data, starts, lengths = batch.count, batch.data, batch.name_starts, batch.name_lengths
         buckets = self._store.buckets
@@ -264,14 +271,14 @@ class Batches:
         return flight.is_far
 
     def run(self, flight: Flight, source: int) -> None:
-        """Route, apply and send a batch; ``source`` says where it comes from (``quorum``)."""
+        """Route, apply and send a batch. ``source`` is its origin, such as ``quorum.CLIENT``."""
         self._peers.hold()
         try:
-            found = ticket = 0
+            route_flags = ticket = 0
             if self._admit(flight, source):
                 if self._store.buckets.unbatched:
                     refusals.leave_unbatched(flight.batch, source == _CLIENT)
-                found = self.route(flight, source)
+                route_flags = self.route(flight, source)
                 if (
                     flight.batch.has_contexts()
                     and flight.batch.has_place(_OTHER)
@@ -282,8 +289,8 @@ class Batches:
                     self.touched.note_batch(flight.batch)
                 ticket = self._apply(flight, source)
             self.ask(flight, ticket)
-            # These come last, because their answers may come at once and join the values of ``_apply``.
-            if found & _HAS_FALLBACKS and flight.batch.has_place(columns.FALLBACK):
+            # Sub-batches run last, because they may finish at once and append to the results of ``_apply``.
+            if route_flags & _HAS_FALLBACKS and flight.batch.has_place(columns.FALLBACK):
                 self._run_as_fallback(flight)
             if flight.batch.has_place(_ASKING):
                 self._run_updates(flight)
@@ -291,7 +298,11 @@ class Batches:
             self._peers.flush()
 
     def _admit(self, flight: Flight, source: int) -> bool:
-        """Read the sets that a batch needs; False if all operations are refused, or left to run singly."""
+        """Check for overload, and read the batch's version sets from the local replica.
+
+        Returns:
+            False if all operations were rejected, or were left to the slow path.
+        """
         batch = flight.batch
         if (overload := self.overload()) is not None:
             self.refuse(flight, overload)
@@ -299,8 +310,8 @@ class Batches:
         try:
             self._store.lay_out(batch)
         except SadikError:
-            # A bucket cannot be recorded, on a full disk say. Run singly, each write gets its error and each
-            # read its answer.
+            # A new bucket cannot be persisted, for example on a full disk. On the slow path, each write gets
+            # its own error, and the reads still succeed.
             refusals.leave(batch, 0)
             return False
         cold_reads = self._store.cold_reads
@@ -318,15 +329,19 @@ class Batches:
         return True
 
     def _read_warm(self, flight: Flight, cold: ColdRead, is_forwarded: bool) -> ReadBatch:
-        """Leave the operations that would wait for the disk, and read the sets of the others."""
+        """Give AGAIN to operations that would block on the disk, and read the version sets of the rest."""
         if (is_forwarded or len(cold.digests) > 1) and not self._store.cold_reads.is_saturated:
             self._store.cold_reads.fetch(cold)
         digests = refusals.leave_cold(flight.batch, flight.stops, cold.digests, is_forwarded)
         return self._store.read(flight.batch, digests)
 
     def route(self, flight: Flight, source: int) -> int:
-        """Find the coordinator of each operation, and refuse operations that cannot get their quorum now."""
-        options, found, selector = flight.options, 0, self.quorums.selector
+        """Choose the coordinator of each operation, and reject those that cannot reach their quorum.
+
+        Returns:
+            The union of the flags of ``Tally.route``, such as ``quorum.NO_QUORUM``.
+        """
+        options, route_flags, selector = flight.options, 0, self.quorums.selector
         has_contexts = flight.batch.has_contexts()
         for span in flight.batch.spans:
             if span.bucket.is_exact:
@@ -344,9 +359,9 @@ class Batches:
                 )
                 if follows_gets and not flight.is_part:
                     ranges = context_routing.follow_gets(flight, span, self.routes, ranges)
-                for first, stop, chosen in ranges:
-                    found |= flight.tally.route(
-                        first, stop, chosen, r, w, pr, pw, source, False, next_w, next_pw
+                for first, stop, range_table in ranges:
+                    route_flags |= flight.tally.route(
+                        first, stop, range_table, r, w, pr, pw, source, False, next_w, next_pw
                     )
                 continue
             routed = flight.tally.route(
@@ -367,31 +382,32 @@ class Batches:
                     self.quorums.differences.large_buckets,
                     is_hop_slow,
                 )
-            found |= routed
-        flight.is_far |= found & _CROSS_SITE != 0
-        if found & _HAS_UPDATES:
+            route_flags |= routed
+        flight.is_far |= route_flags & _CROSS_SITE != 0
+        if route_flags & _HAS_UPDATES:
             flight.routes = self.routes
-        if found & _REFUSED:
+        if route_flags & _REFUSED:
             refused = refusals.set_refusal_errors(
                 flight.batch, self.routes, options, self.health, source == _CLIENT
             )
             self._instruments.refused.value += refused
-        return found
+        return route_flags
 
     def _rules_of(self, bucket: Bucket, options: RequestOptions | None) -> Rules:
-        """Find the replicas and quorums of a bucket, and remember them for the next batch."""
+        """Compute a bucket's routing table and quorum sizes, and cache them for the next batch."""
         properties = bucket.properties
         targets = self.view.targets(properties.n, bucket.name)
-        now = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
-        then = quorum_sizes_of(properties, options, (targets.also or targets).n)
-        rules = (self.routes.table(bucket), *now, then.w, then.pw)
-        # Of two buckets with the same properties one may be changing its N, or its coordinators.
+        sizes = self.routes.widened(quorum_sizes_of(properties, options, targets.n), targets.n)
+        next_sizes = quorum_sizes_of(properties, options, (targets.also or targets).n)
+        rules = (self.routes.table(bucket), *sizes, next_sizes.w, next_sizes.pw)
+        # The cache is keyed by properties. That is unsafe while some bucket changes its N or its
+        # coordinators, because two buckets with equal properties may then be routed differently.
         if options is None and not (self.view.layout.resized or self.has_earlier):
             self._last_rules = properties, rules
         return rules
 
     def _apply(self, flight: Flight, source: int) -> int:
-        """Do this node's part of a batch; returns the ticket of the write."""
+        """Apply a batch to the local replica, and return the ticket of its write, or 0 if none."""
         if flight.stored is None or not flight.batch.has_place(_HERE):
             return 0
         try:
@@ -406,32 +422,32 @@ class Batches:
         return ticket
 
     def _fail_writes(self, flight: Flight, source: int, error: StorageError) -> None:
-        """The local engine has refused a batch. Another replica may coordinate the writes of clients."""
+        """Fail the writes that the local engine has refused. Another replica may retry those of clients."""
         failed = refusals.fail_writes(flight.batch, error)
         self.health.look()
         if source != _PEER:
             refusals.leave_to_others(flight.batch, failed, self.routes, self.node)
 
     def ask(self, flight: Flight, ticket: int) -> None:
-        """Send a batch to the other nodes once the local replica has done it, and answer the decided runs.
+        """Send a locally applied batch to the other nodes, and answer the runs that are already decided.
 
         Args:
             ticket: The engine's ticket for the local write; 0 if nothing was stored.
         """
         self.quorums.ask(flight, ticket)
 
-    # Operations that leave their batch.
+    # Operations that run in a sub-batch.
 
     def _run_updates(self, flight: Flight) -> None:
-        """Run the operations on keys with an update, after a read of these keys."""
+        """Run the operations on keys that have an update, after a quorum read of those keys."""
         index = _with_place(flight.batch, columns.ASKING)
-        question = flight.batch.pick(index, reading=True)
+        reads = flight.batch.pick(index, reading=True)
         part = self._part_of(flight, index)
         part.are_updates = True
-        flight.is_far |= self.updates.run(part, question)
+        flight.is_far |= self.updates.run(part, reads)
 
     def _run_as_fallback(self, flight: Flight) -> None:
-        """Run the operations none of whose primaries can be reached, on the hints that this node keeps."""
+        """Coordinate the operations that have no reachable primary, with this node's hints as their store."""
         part = self._part_of(flight, _with_place(flight.batch, columns.FALLBACK))
         self._store.lay_out(part.batch)
         part.is_fallback = True
@@ -439,7 +455,7 @@ class Batches:
         self.ask(part, self._fallback.apply(part, self.view))
 
     def _retry_misrouted(self, now_ns: int) -> None:
-        """Route the misrouted operations again. They form a batch, so those on one key keep their order."""
+        """Route misrouted operations again, as one sub-batch, so that those on one key keep their order."""
         misrouted, self.quorums.misrouted = self.quorums.misrouted, []
         for flight, index in misrouted:
             flight.open -= 1
@@ -451,7 +467,7 @@ class Batches:
             self.run(self._part_of(flight, index), quorum.CLIENT)
 
     def _part_of(self, flight: Flight, index: bytes) -> Flight:
-        """Some operations as a batch of their own, whose answers go back into ``flight``."""
+        """Copy the operations ``index`` into a sub-batch, whose results are copied back into ``flight``."""
         batch = flight.batch.pick(index)
         batch.link()
 
@@ -469,10 +485,10 @@ class Batches:
         return part
 
     def take_local_answers(self, flight: Flight, index: bytes, answers: bytes) -> None:
-        """Take the answers of operations that have run apart on this node."""
+        """Copy into a batch the encoded results of operations that have run separately on this node."""
         self.quorums.take_answers(flight, self.node, index, answers)
 
 
-def _with_place(batch: columns.Batch, place: int) -> bytes:
-    """The indices of the operations with this value in the column ``places``, int32 each."""
-    return array("i", [i for i in range(batch.count) if batch.places[i] == place]).tobytes()
+def _with_place(batch: columns.Batch, coordination: int) -> bytes:
+    """Return the packed int32 indices of the operations that have this value in ``Batch.places``."""
+    return array("i", [i for i in range(batch.count) if batch.places[i] == coordination]).tobytes()

@@ -1,4 +1,8 @@
-"""The opaque contexts that a read returns, and that the next write passes back (Dynamo 4.1, 4.4).
+"""The opaque causal contexts that a get returns, and that the next put passes back (Dynamo 4.1, 4.4).
+
+A context holds the key's vector clock (its ``entries``) and a lower bound: the bucket's flush timestamp, or
+the cutoff below which tombstones may have been purged. In a cluster it also names the node that issued it.
+``causality/context.py`` defines the encoding.
 
 This module is compiled (``contexts.pxd``).
 """
@@ -21,10 +25,10 @@ from sadik.node.data.store import Store
 
 
 class Contexts:
-    """Encodes and checks contexts, and applies the writes that bring one.
+    """Encodes and validates causal contexts, and applies the writes that carry one.
 
     Args:
-        key: Authenticates the contexts of this cluster.
+        key: The key with which this cluster's contexts are authenticated.
     """
 
     def __init__(
@@ -34,36 +38,48 @@ class Contexts:
         self._purges, self._hint = purges, node_hint(batches.node)
 
     def encode(self, record: Record, entries: versions.Entries | None = None) -> bytes:
-        """The opaque context of all that ``record`` knows, or of other entries; ``b""`` for nothing."""
+        """Encode the vector clock of ``record``, or else ``entries``, as a context; ``b""`` if empty."""
         entries = record.context() if entries is None else entries
         return self.seal(self._store.bucket(record.bucket), record.name, record.digest, record.floor, entries)
 
     def seal(
         self, bucket: Bucket, name: bytes, digest: bytes, floor: int, entries: versions.Entries
     ) -> bytes:
-        """Like ``encode``, for a key without a ``Record``."""
+        """Encode and authenticate a context like ``encode``, for a caller that has no ``Record``."""
         if self._batches.is_alone or bucket.is_exact:
             return seal_context(entries, digest, self._key, None, floor)
-        # Otherwise a session would take a read for stale once the tombstones that it has seen are purged.
+        # Include the purge cutoff. Without it, a client session that has seen a tombstone would consider
+        # later reads stale once that tombstone is purged.
         purged = self._purges.key_cutoff(bucket, name, digest, entries)
         return seal_context(entries, digest, self._key, self._hint, max(floor, purged - 1))
 
     def decode(self, context: bytes, record: Record) -> Sequence[tuple[int, int]]:
-        """The entries of a context that was made for the same address. Raises InvalidContext.
+        """Return the vector clock in a client's context, which must have been issued for the same record.
 
-        The client may know of a flush that this node has not heard of yet. The record takes the floor of that
-        flush, so the client's write is not hidden.
+        The context may reveal a flush that this node has not learned of yet. The record then adopts that
+        flush timestamp, so that the flush does not hide the client's write.
+
+        Raises:
+            InvalidContext: The context is malformed, is for another record, or predates a conversion.
         """
-        entries, floor = decode_whole(context, record.digest, self._key)
+        entries, flushed_at = decode_whole(context, record.digest, self._key)
         bucket = self._store.bucket(record.bucket)
-        if entries and (last := bucket.conversion) and last.has_spare and floor < last.stamp <= bucket.floor:
-            # An earlier version has written the values anew, so the context would replace none of them.
+        if (
+            entries
+            and (conversion := bucket.conversion)
+            and conversion.has_spare
+            and flushed_at < conversion.stamp <= bucket.floor
+        ):
+            # An older Sadik version converted the bucket by rewriting its values with new dots, so this
+            # context would supersede none of them.
             raise InvalidContext("the context is older than the conversion of its bucket; read the key again")
-        if floor > record.floor and is_flush(floor):
-            record.floor = floor
+        if flushed_at > record.floor and is_flush(flushed_at):
+            record.floor = flushed_at
         if not bucket.is_exact and entries != (local := versions.context(record.stored)):
-            known = dict(local)
-            if [actor for actor, stamp in entries if stamp > known.get(actor, 0)] and self._members.absent():
+            local_clock = dict(local)
+            if [
+                actor for actor, stamp in entries if stamp > local_clock.get(actor, 0)
+            ] and self._members.absent():
                 return marked_foreign(entries)
         return entries
 
@@ -78,7 +94,7 @@ class Contexts:
         """
         covers: versions.Entries | None = self.decode(context, record) if context else ()
         if not context and record.readable and typed.is_typed(record.stored):
-            # A counter or a collection has no siblings. A later write ends it.
+            # Counters and collections have no siblings, so a later write replaces them entirely.
             covers = None
         elif context and record.readable and not record.changed and covers == record.context():
             covers = None

@@ -1,8 +1,15 @@
-"""Sloppy quorums: hints for primaries that miss a write, and coordination without any live primary.
+"""The coordinator's side of sloppy quorums and hinted handoff (Dynamo 4.6).
 
-If no primary of a key is up, this node coordinates on the hints that it keeps for the primaries, apart from
-its own data. It mints under a separate actor, because hints leave for their owners. An actor may mint for a
-key only while its node holds all that the actor has minted for the key.
+- ``MissedWrites`` stores hints for the replicas that miss a write.
+- ``FallbackCoordinator`` coordinates keys that have no live primary. It reads and writes the hints that this
+  node stores for the primaries, which are separate from the node's own data.
+
+A hint's *owner* is the primary to which it will be delivered. A hint holds either a whole version set, or
+only a key, whose version set is read from the local replica at delivery.
+
+Invariant: an actor may issue (mint) a dot for a key only while its node holds all earlier writes of that
+actor to the key. Hints are removed once delivered, so the fallback writes under a separate actor ID, and
+replaces that ID whenever version sets leave the hint store.
 """
 
 from __future__ import annotations
@@ -39,12 +46,12 @@ log = logging.getLogger("sadik.coordinator")
 
 
 class FallbackCoordinator(DotSource):
-    """Coordinates keys whose primaries are all down, on the hints that this node keeps.
+    """Coordinates keys whose primaries are all down, using this node's hints as their storage.
 
     Attributes:
-        actor: Names the writes of the fallback. A new actor is drawn once hints with whole sets were
-            delivered.
-        sync: Syncs the store of hints.
+        actor: The actor ID in the dots of the fallback's writes. A new one is drawn whenever hints with whole
+            version sets were delivered or lost.
+        sync: Runs the fsyncs of the hint store.
     """
 
     def __init__(self, store: Store, hints: HintStore, sync: SyncService, entropy: Entropy) -> None:
@@ -59,19 +66,19 @@ class FallbackCoordinator(DotSource):
         self.actor = draw_actor(self._entropy)
 
     def stamp_above(self, stamp: int) -> int:
-        """A new stamp above ``stamp`` (``DotSource``)."""
+        """Return a new timestamp greater than ``stamp`` (``DotSource``)."""
         return self._store.stamp_above(stamp)
 
     def apply(self, flight: Flight, view: View) -> int:
-        """Run a batch of operations on the hints; returns the ticket of the new hints.
+        """Apply a batch to the hinted version sets, and return the ticket of the new hints.
 
-        If the sets are too large to be read at once, the last operations must run by themselves. So must
-        those that make a collection, because other fallbacks may know a value of its key.
+        If the version sets are too large to read at once, the last operations get the status AGAIN. So do
+        those that would create a collection, because other fallbacks may hold a value for its key.
         """
         batch = flight.batch
         digests = [batch.digest(i) for i in range(batch.count)]
-        kept = self._hints.sets_for(digests, self._store.read_bytes_max)
-        stored = flight.stored = read_batch_of(kept)
+        hinted_sets = self._hints.sets_for(digests, self._store.read_bytes_max)
+        stored = flight.stored = read_batch_of(hinted_sets)
         if stored.taken < batch.count:
             leave(batch, stored.taken)
         first, limit, now_ms = self._store.hybrid.begin(batch.count)
@@ -86,75 +93,75 @@ class FallbackCoordinator(DotSource):
             return 0
         if stamp_last <= limit:
             self._store.hybrid.advance(stamp_last)
-        ticket, links = 0, memoryview(batch.previous).cast("i")
+        ticket, previous_write = 0, memoryview(batch.previous).cast("i")
         for i in range(batch.count):
-            if made := batch.set(i):
+            if new_set := batch.set(i):
                 bucket = flight.bucket(i)
                 targets = view.targets(bucket.properties.n, bucket.name)
                 try:
                     if self._store.memory.is_full and not is_delete(batch, i):
                         raise self._store.memory.error()
-                    ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), made, targets))
+                    ticket = max(ticket, self._keep(view, batch.digest(i), batch.name(i), new_set, targets))
                 except (StorageError, LimitReached) as error:
-                    # A set that is refused here must not be sent to other nodes.
+                    # A version set that this node could not store must not be sent to other nodes.
                     batch.places[i] = columns.END
                     batch.status[i] = columns.FAILED
                     batch.errors[i] = drop_traceback(error)
-            elif links[i] in batch.errors:
-                # This read has seen a write that was not kept.
+            elif previous_write[i] in batch.errors:
+                # This read has seen an earlier write of the batch that could not be stored.
                 batch.status[i] = columns.AGAIN
         return ticket
 
     def adopt(self, record: Record) -> None:
-        """Add this node's hints to a record of which the node is no primary.
+        """Prepare a transaction's record, of which this node is not a primary, by merging in its hints.
 
-        Otherwise a write would drop these hints as seen. The actor of the fallback mints such a write,
-        because that actor has minted the hints.
+        Otherwise a write would cover the dots of these hints without having read their values, and drop them.
+        The write gets its dot from the fallback's actor, which also wrote the hints.
         """
         record.dot_source, self.horizon = self, self._store.horizon
         if merged := self._with_hints(record):
             record.begin_with(merged)
 
     def is_unchanged(self, record: Record) -> bool:
-        """Return True if no hint has added to a record since ``adopt`` (``DotSource``)."""
+        """Return True if the record's hints have gained nothing since ``adopt`` (``DotSource``)."""
         return self._with_hints(record) in (b"", record.first)
 
     def _with_hints(self, record: Record) -> bytes:
-        """The first set of a record, merged with its hints; empty if it has no hints."""
+        """Return the record's initial version set merged with its hints, or ``b""`` if it has no hints."""
         if not self._hints.may_have_sets(record.digest):
             return b""
-        kept = self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
-        merged = versions.merge(record.first, kept) if kept else b""
+        hinted = self._hints.sets_for([record.digest], self._store.read_bytes_max)[0]
+        merged = versions.merge(record.first, hinted) if hinted else b""
         return versions.keep_newest(merged) if self._store.bucket(record.bucket).lww else merged
 
     def held(self, batch: columns.Batch) -> ReadBatch:
-        """Read this node's sets of the keys, merged with its hints.
+        """Read this node's version sets for a batch, each merged with the hints for its key.
 
-        A record that cannot be read gets no hints. Fewer keys are read if their sets are too large together.
-        The node's copy of a key counts only if the node is a replica of the key.
+        A key of which this node is not a replica reads as absent. An unreadable record keeps the status
+        ERROR, and its hints are ignored. Fewer keys are read if their version sets are too large in total.
         """
         digests, limit = [batch.digest(i) for i in range(batch.count)], self._store.read_bytes_max
         sets = self._store.sets(digests, limit)
-        kept = (
+        hinted_sets = (
             self._hints.sets_for(digests[: len(sets)], limit) if self._hints.has_sets else [b""] * len(sets)
         )
-        held: list[bytes] = []
-        for place, mine, other in zip(batch.places, sets, kept, strict=False):
-            if place != columns.HERE or mine is None:
-                held.append(b"")
+        merged_sets: list[bytes] = []
+        for coordination, local, hinted in zip(batch.places, sets, hinted_sets, strict=False):
+            if coordination != columns.HERE or local is None:
+                merged_sets.append(b"")
             else:
-                held.append(versions.merge(mine, other) if mine and other else mine or other)
-        found = read_batch_of(held)
-        for i in range(found.taken):
+                merged_sets.append(versions.merge(local, hinted) if local and hinted else local or hinted)
+        read_batch = read_batch_of(merged_sets)
+        for i in range(read_batch.taken):
             if sets[i] is None and batch.places[i] == columns.HERE:
-                found.status[i] = ERROR
-        return found
+                read_batch.status[i] = ERROR
+        return read_batch
 
     def keep(self, records: Iterable[Record], view: View) -> int:
-        """Keep records that were written here as hints for their primaries; returns the ticket.
+        """Store a transaction's changed records as hints for their primaries, and return the ticket.
 
         Raises:
-            StorageError: Not all records were kept. ``maybe_applied`` says that some were.
+            StorageError: Not all records were stored. ``maybe_applied`` is set if some were.
         """
         ticket = 0
         for record in records:
@@ -164,84 +171,89 @@ class FallbackCoordinator(DotSource):
                 ticket = max(ticket, self._keep(view, record.digest, record.name, record.stored, targets))
             except (StorageError, LimitReached) as error:
                 failed = error if isinstance(error, StorageError) else StorageError(str(error))
-                # The hints that were kept will be delivered.
+                # The hints that were already stored will be delivered.
                 failed.maybe_applied |= bool(ticket)
                 raise failed from None
             record.changed = False
         return ticket
 
     def merge(self, item: Item, view: View) -> None:
-        """Add another fallback's version set to the hints, if they have room."""
+        """Merge another fallback's version set into the hints, unless their store is full or failing."""
         bucket = self._store.buckets.of(item[1])
         with suppress(StorageError, LimitReached):
             self._keep(view, *item, view.targets(bucket.properties.n, bucket.name))
 
     async def keep_hinted(self, digests: bytes, items: Callable[[Sequence[int]], Sequence[Item]]) -> None:
-        """Before keys leave this node, durably copy their version sets into the hints that name them.
+        """Durably replace key-only hints by whole version sets, before this node drops those keys.
 
         Args:
-            items: Gives the sets of some keys, by their places among ``digests``.
+            digests: The concatenated digests of the keys that will be dropped.
+            items: Returns the version sets of some keys, given their indices in ``digests``.
         """
         ticket = 0
-        for owner, chosen in self._hints.naming(digests).items():
+        for owner, indices in self._hints.naming(digests).items():
             try:
-                ticket = self._hints.add_sets(owner, items(chosen))
+                ticket = self._hints.add_sets(owner, items(indices))
             except (StorageError, LimitReached) as error:
-                # The present replicas have the sets, and an exchange brings them to the owner.
-                log.warning("%d hints for %s have lost their keys: %s", len(chosen), owner, error)
+                # The current replicas have the version sets, and anti-entropy brings them to the hints'
+                # owner.
+                log.warning("%d hints for %s have lost their keys: %s", len(indices), owner, error)
         await self.sync.secure(ticket)
 
-    def _keep(self, view: View, digest: bytes, name: bytes, one: bytes, targets: Targets) -> int:
-        """Keep a set for each primary in whose place this node is asked, or for the first one."""
+    def _keep(self, view: View, digest: bytes, name: bytes, version_set: bytes, targets: Targets) -> int:
+        """Store a version set as a hint for each primary that this node replaces, or else for the first."""
         partition = view.partition_of(digest)
-        owners, asked = (
+        primaries, asked = (
             targets.primaries[partition].tolist(),
             selection.reachable(targets)[partition].tolist(),
         )
-        mine = [owner for owner, number in zip(owners, asked, strict=True) if number == view.me]
+        replaced = [owner for owner, number in zip(primaries, asked, strict=True) if number == view.me]
         ticket: int = 0
-        for owner in mine or owners[:1]:
-            ticket = max(ticket, self._hints.add_sets(view.nodes[owner], [(digest, name, one)]))
+        for owner in replaced or primaries[:1]:
+            ticket = max(ticket, self._hints.add_sets(view.nodes[owner], [(digest, name, version_set)]))
         return ticket
 
 
 def read_batch_of(sets: Sequence[bytes]) -> ReadBatch:
-    """Pack version sets as an engine's ``ReadBatch``. An empty set stands for an absent key."""
+    """Pack version sets into a ``ReadBatch``, as an engine would. An empty one means an absent key."""
     offsets = array("q", accumulate(map(len, sets), initial=0))
     return ReadBatch(
         len(sets),
-        bytearray([STORED if one else ABSENT for one in sets]),
+        bytearray([STORED if version_set else ABSENT for version_set in sets]),
         b"".join(sets),
         bytearray(offsets),
     )
 
 
 class MissedWrites:
-    """Stores hints for the writes of a batch that a replica has missed. ``lost`` counts the failures."""
+    """Stores hints for writes that a replica has missed. ``lost`` counts the hints that cannot be stored."""
 
     def __init__(self, hints: HintStore, lost: CounterChild) -> None:
         self._hints = hints
         self._lost = lost
-        # The nodes whose last hints were refused. Only the first refusal is logged.
+        # The nodes whose latest hints could not be stored. Only the first failure in a row is logged.
         self._refused: set[NodeId] = set()
 
     def keep(self, flight: Flight, owner: NodeId, index: bytes) -> None:
-        """Keep hints for the node ``owner``, which has missed the writes of the operations ``index``."""
+        """Store hints for the node ``owner``, which has missed the writes among the operations ``index``.
+
+        A primary stores key-only hints, because it has the data. A fallback stores whole version sets.
+        """
         if not index:
             return
         batch = flight.batch
         try:
             if flight.is_fallback:
-                chosen = np.frombuffer(index, np.int32).tolist()
-                self._hints.add_sets(owner, [(batch.digest(i), batch.name(i), batch.set(i)) for i in chosen])
+                indices = np.frombuffer(index, np.int32).tolist()
+                self._hints.add_sets(owner, [(batch.digest(i), batch.name(i), batch.set(i)) for i in indices])
             else:
-                one = batch.pick(index)
+                missed = batch.pick(index)
                 self._hints.add_keys(
-                    owner, one.count, one.digests, one.data, one.name_starts, one.name_lengths
+                    owner, missed.count, missed.digests, missed.data, missed.name_starts, missed.name_lengths
                 )
         except (LimitReached, StorageError) as error:
-            # Other replicas have acknowledged the write, or its client is told "unknown". An exchange finds
-            # the replicas that lack it.
+            # Losing the hint is safe. Either other replicas have acknowledged the write, or its client learns
+            # that the outcome is unknown. Anti-entropy finds the replicas that lack it.
             count = len(index) // 4
             self._hints.given_up += count
             self._lost.value += count

@@ -1,17 +1,22 @@
-"""Answers the reads of a batch from the merge, if other replicas know more than the coordinator.
+"""Recomputes the results of a batch's reads when other replicas had newer data than the coordinator.
 
-The coordinator has run the batch on its own sets, and the writes have left at once. The other replicas have
-compared their sets before they merged these writes. So each read sees the merge of their sets with the set
-that the batch had made up to there.
+The fast path is optimistic. The coordinator runs the batch on its local version sets, and sends the writes
+together with the reads. Each replica compares the reads before it merges those writes. So the correct input
+of a read is the replicas' version sets, merged with the local version set at that point of the batch.
+``differences.py`` calls this module once a run has its quorum.
 
-No write that counts runs twice. A write may turn out to have no effect:
+Many commands are a write plus a read that produces the reply: ADD then GET for INCR, or LOOK then DELETE for
+DEL. The merge may show that such a write had no effect:
 
-- A delete has left a value that only others knew.
-- An increment has gone to a counter that others know has ended, or to a value that is no number.
-- An element is older than a delete of its key that only others knew.
+- A delete has missed a value that only other replicas had.
+- An increment went to a counter that other replicas know to be deleted or expired, or to a non-numeric value.
+- An element is older than a delete of its key that only other replicas had.
 
-The command of such a write gets the status AGAIN, and so do the later ones on its address. No write that
-counts is among them, because a key with two kinds of writes on one address is read first (``updates.py``).
+The command of such a write gets the status AGAIN, so that its handler reruns it, and so do the later commands
+on the same address.
+
+Invariant: a write that took effect never runs twice. None is among those later commands, because a key with
+two kinds of writes on one address gets a quorum read before it is written (``updates.py``).
 """
 
 from __future__ import annotations
@@ -29,14 +34,14 @@ from sadik.node.data.batch_store import RunContext
 from sadik.node.data.items import KEY_DIGEST_BYTES, has_value, key_bytes
 
 _LOOK: Final = struct.Struct("=qq")
-"""The value of a LOOK: the expiry, and the length."""
+"""The result of a LOOK: the value's expiry time and length."""
 _NOTHING: Final = typed.look(b"", 0, 0)
 
 
 def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -> list[int]:
-    """Find the KEY operations of writes to a collection that other replicas know as deleted.
+    """Return the KEY operations that precede writes to a collection which other replicas know as deleted.
 
-    The elements of these writes count once their collection is made again.
+    The written elements become visible only once the collection is created again.
     """
     batch, decided = flight.batch, [flight.operations(run) for run in runs]
     return [
@@ -50,12 +55,12 @@ def find_deleted_collections(flight: Flight, runs: Iterable[int], now_ms: int) -
 
 
 def show_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: RunContext) -> None:
-    """Answer the reads of some runs from the merge of all replicas that have answered."""
+    """Recompute the results of the reads in some runs from the merged version sets."""
     batch = flight.batch
     keys = {batch.digest(i)[:KEY_DIGEST_BYTES] for i in flight.merged}
     for run in runs:
-        # The addresses with a write that has had no effect.
-        undone: set[bytes] = set()
+        # The addresses at which a write has had no effect.
+        ineffective: set[bytes] = set()
         key, key_at = _NOTHING, -1
         for i in flight.operations(run):
             address = batch.digest(i)
@@ -65,28 +70,35 @@ def show_merged(flight: Flight, runs: Iterable[int], now_ms: int, run_context: R
                 key, key_at = typed.look(_seen(flight, i), flight.bucket(i).floor, now_ms), i
                 continue
             if batch.kinds[i] == columns.CONTEXT_GET:
-                got = None if address in undone else run_context(None, batch, now_ms, i, _seen(flight, i))
-                batch.answer(i, columns.OK if got else columns.AGAIN, got[0] if got else b"")
+                result = (
+                    None if address in ineffective else run_context(None, batch, now_ms, i, _seen(flight, i))
+                )
+                batch.answer(i, columns.OK if result else columns.AGAIN, result[0] if result else b"")
                 continue
             read = _Read(flight, i, key, key_at, now_ms)
-            if address in undone or (read.kind and batch.digest(key_at) in undone) or not read.answer():
+            if (
+                address in ineffective
+                or (read.kind and batch.digest(key_at) in ineffective)
+                or not read.answer()
+            ):
                 batch.status[i] = columns.AGAIN
                 if read.write >= 0 and not read.is_counted():
-                    undone.add(address)
-                    # A delete keeps its status, because its tombstone hides some values even so.
+                    ineffective.add(address)
+                    # A delete keeps its status, because its tombstone still hides some values.
                     if batch.kinds[read.write] != columns.DELETE:
                         batch.status[read.write] = columns.AGAIN
 
 
 class _Read:
-    """A GET or LOOK, with the write that belongs to it.
+    """One GET or LOOK on merged data, together with the write of the same command, if there is one.
 
     Args:
-        key, key_at: The merged view of the last KEY before the read, and the number of that operation.
+        key, key_at: The merged state of the key that the latest KEY operation read, and that operation's
+            index. For an element, they determine whether it is hidden.
 
     Attributes:
-        kind: The kind of collection of an element; 0 for a key.
-        write: The ADD before a GET, or the write of an element or the DELETE behind a LOOK; -1 for none.
+        kind: For an element, the kind of its collection; 0 for a key.
+        write: The index of the ADD before a GET, or of the DELETE or element SET after a LOOK; -1 if none.
     """
 
     def __init__(self, flight: Flight, i: int, key: typed.View, key_at: int, now_ms: int) -> None:
@@ -107,7 +119,7 @@ class _Read:
         self._change = batch.kinds[other] if self.write >= 0 else None
 
     def answer(self) -> bool:
-        """Give the read its value; False if a handler must answer, or the write has had no effect."""
+        """Store the read's result. Returns False if a handler must answer, or if the write had no effect."""
         batch, view = self._batch, self._view
         if self.kind not in (0, self._key.kind):
             if has_value(self._key) or self._change in (columns.SET, columns.ADD):
@@ -116,13 +128,13 @@ class _Read:
         elif not self._has_effect():
             return False
         elif view.kind:
-            # Only a handler finds out whether a collection has an element. A DELETE has ended it anyway.
+            # Only a handler can tell whether a collection has any element. After a DELETE it has none.
             return self._change == columns.DELETE
         payload = amounts.shown(view)
         if payload is None or (self._change == columns.SET and self._is_first_write()):
             batch.answer(self._i, columns.NOTHING)
             if self._change == columns.DELETE and self._had_ended():
-                # Other replicas know that the value had ended before, so this delete counts nothing.
+                # Other replicas know that the value was already gone, so the delete reports no removal.
                 batch.status[self.write] = columns.NOTHING
         elif batch.kinds[self._i] == columns.LOOK:
             batch.answer(self._i, columns.OK, _LOOK.pack(view.expires_at_ms, len(payload)))
@@ -131,20 +143,21 @@ class _Read:
         return True
 
     def is_counted(self) -> bool:
-        """Whether this read's increment counts in the merge, so that it must not be repeated."""
+        """Return True if this read's increment is part of the merged sum, so that it must not be repeated."""
         if self._change != columns.ADD or self._view.kind:
             return False
         is_number = amounts.units_of(amounts.shown(self._view) or b"") is not None
         return is_number and _series_begins(self._batch.set(self.write)) > self._view.bottom
 
     def _is_first_write(self) -> bool:
-        """True if an element exists only through concurrent writes that are ordered after this one.
+        """Return True if the element's only other writes are concurrent, and are ordered after this one.
 
-        Two HSETs of a new field can each read the other's write, and one of them must count the field.
+        The command then reports the element as new. Two HSETs of a new field can each read the other's write,
+        and one of them must count the field.
         """
         flight, i = self._flight, self._i
         if self.kind != typed.HASH and not are_updates_anywhere(flight.bucket(i).properties):
-            # One node coordinates these writes, so any other write was earlier, whatever its timestamp.
+            # One node coordinates all such writes, so any other write came first, whatever its timestamp.
             return False
         (own,) = versions.decode(self._batch.set(self.write))[1]
         entries, values = versions.decode(_seen(flight, i))
@@ -156,7 +169,10 @@ class _Read:
         )
 
     def _had_ended(self) -> bool:
-        """True if other replicas know that a delete had nothing to remove. The read has found nothing."""
+        """Return True if other replicas know that a delete had nothing to remove.
+
+        Called only if the read has found no value.
+        """
         if self._i not in self._flight.merged:
             return self._may_be_hidden
         seen = _seen(self._flight, self._i)
@@ -166,20 +182,20 @@ class _Read:
         return not versions.siblings(seen, self._floor, self._now_ms)
 
     def _has_effect(self) -> bool:
-        """True if the merge shows the write of this read, or if the read has no write."""
+        """Return True if the command's write is effective in the merged version set, or if it has none."""
         if self._change is None:
             return True
         if self._change == columns.ADD:
             return self.is_counted()
-        made = self._batch.set(self.write)
+        written = self._batch.set(self.write)
         if self._change == columns.SET:
-            return versions.stamp_max(made) > self._floor
-        left = versions.merge(self._flight.merged.get(self._i) or self._flight.after(self._i), made)
+            return versions.stamp_max(written) > self._floor
+        remaining = versions.merge(self._flight.merged.get(self._i) or self._flight.after(self._i), written)
         if self._batch.newest_only[self._i]:
-            left = versions.keep_newest(left)
-        if not typed.is_typed(left):
-            return not versions.siblings(left, self._floor, self._now_ms)
-        return not has_value(typed.look(left, self._floor, self._now_ms, bool(self.kind)))
+            remaining = versions.keep_newest(remaining)
+        if not typed.is_typed(remaining):
+            return not versions.siblings(remaining, self._floor, self._now_ms)
+        return not has_value(typed.look(remaining, self._floor, self._now_ms, bool(self.kind)))
 
 
 def _is_answered_read(batch: columns.Batch, i: int) -> bool:
@@ -189,7 +205,10 @@ def _is_answered_read(batch: columns.Batch, i: int) -> bool:
 
 
 def _series_begins(stored: bytes) -> int:
-    """The stamp at which the series of a set's newest increment began; 0 for a set without values."""
+    """Return the timestamp at which the newest increment's series began; 0 for a set without values.
+
+    A *series* is one actor's sequence of increments, which is stored as a running total.
+    """
     newest = max(versions.decode(stored)[1], key=lambda value: value.stamp, default=None)
     if newest is None:
         return 0
@@ -197,9 +216,10 @@ def _series_begins(stored: bytes) -> int:
 
 
 def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> bytes:
-    """Reset this node's share of a counter to the increment that read ``i`` answers.
+    """Roll this node's running total in a merged counter back to the increment that read ``i`` reports.
 
-    Increments of later batches may reach a replica before the read, and two clients would get the same sum.
+    Increments of later batches may reach a replica before the read does. Two clients would then get the same
+    sum.
     """
     if not i or batch.kinds[i - 1] != columns.ADD or not (written := batch.set(i - 1)):
         return merged
@@ -212,10 +232,10 @@ def _without_later_increments(batch: columns.Batch, i: int, merged: bytes) -> by
 
 
 def _seen(flight: Flight, i: int) -> bytes:
-    """The set that read ``i`` sees. A pipeline never sees its own later writes.
+    """Return the version set that read ``i`` must see: the merged set without the batch's later writes.
 
-    A replica may have got these writes before the read, from a relay or by a repair. A replica of an earlier
-    version always merges first.
+    A pipeline must never see its own later writes. A replica may have received them before the read, through
+    a relay or a repair. A replica that runs an older Sadik version always merges writes first.
     """
     merged, latest = flight.merged.get(i), memoryview(flight.batch.latest).cast("i")[i]
     if merged is None:
@@ -225,7 +245,7 @@ def _seen(flight: Flight, i: int) -> bytes:
         return merged
     own = flight.after(i)
     newest = versions.stamp_max(own)
-    later = {(one.actor, one.stamp) for one in versions.decode(last)[1] if one.stamp > newest}
+    later = {(version.actor, version.stamp) for version in versions.decode(last)[1] if version.stamp > newest}
     entries, values = versions.decode(merged)
     if flight.batch.kinds[i] == columns.CONTEXT_GET:
         # The context must not cover the later writes, which its client does not see.
@@ -238,6 +258,6 @@ def _seen(flight: Flight, i: int) -> bytes:
     seen: dict[tuple[int, int], versions.Value] = {}
     for value in sorted([*versions.decode(own)[1], *values], key=lambda value: value.stamp):
         if (value.actor, value.stamp) not in later:
-            # Of a series of increments only the newest total counts.
+            # Keep only the newest running total of each series of increments.
             seen[value.actor, 0 if value.kind == typed.TOTAL else value.stamp] = value
     return versions.encode(entries, sorted(seen.values()))

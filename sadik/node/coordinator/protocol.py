@@ -1,4 +1,7 @@
-"""The hook for buckets that replace quorum replication by a protocol of their own."""
+"""The hook through which strongly consistent buckets replace quorum replication by their own protocol.
+
+``features/consistent/protocol.py`` implements it, so that the core does not import that feature.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +18,14 @@ _MISSING = "this node runs without strongly consistent buckets"
 
 
 class BucketProtocol:
-    """Replicates the buckets with ``is_exact``. This base class stands for a node without such buckets.
+    """Replicates strongly consistent buckets. This base class serves a node that lacks the feature.
 
-    The core gives them no hints, read repair or anti-entropy, and does not copy their partitions.
+    The core gives such buckets no hinted handoff, read repair or anti-entropy, and does not copy their
+    partitions during rebalancing.
     """
 
     def route(self, flight: Flight, span: BatchSpan, source: int, view: View) -> None:
-        """Route one bucket's operations. Those sent to the node number ``len(view.nodes)`` go to ``run``."""
+        """Route one bucket's operations. Those for the pseudo-node ``len(view.nodes)`` go to ``run``."""
         raise InvalidRequest(_MISSING)
 
     def run(self, flight: Flight, index: bytes, view: View) -> None:
@@ -29,7 +33,7 @@ class BucketProtocol:
         raise InvalidRequest(_MISSING)
 
     def leader(self, bucket: bytes, key: bytes) -> NodeId | None:
-        """Return the node that serves a key, or None for this node."""
+        """Return the leader of a key's partition, or None if that is this node."""
         raise InvalidRequest(_MISSING)
 
     def collect(self, entries: Sequence[Entry], now_ms: int) -> int:

@@ -9,7 +9,7 @@ from sadik.node.quorums.sizes import quorum_sizes_of
 
 
 class Readiness:
-    """Checks that a started node reaches its quorums. ``is_open`` holds from the start to the stop."""
+    """Checks that a node can reach its quorums. ``is_open`` is True between the node's start and stop."""
 
     def __init__(self, batches: Batches, buckets: BucketRegistry) -> None:
         self._batches, self._buckets = batches, buckets
@@ -21,14 +21,14 @@ class Readiness:
         return self._batches.health.reason
 
     def ready(self) -> bool:
-        """Return True if this node serves clients as well as any other node.
+        """Return True if this node can serve clients as well as any other node.
 
-        The default quorums must be reachable for every key, or else those of a bucket with ``local`` quorums.
-        A degraded node is not ready while a healthy one is up.
+        The default quorums must be reachable for every key, or else the quorums of some bucket that uses
+        ``local`` for R and W. A degraded node is not ready while a healthy one is up.
         """
-        troubled, view = self._batches.health.troubled, self._batches.view
+        degraded, view = self._batches.health.troubled, self._batches.view
         is_worse = bool(self.trouble) and any(
-            is_up and node != self._batches.node and node not in troubled
+            is_up and node != self._batches.node and node not in degraded
             for node, is_up in zip(view.nodes, view.up, strict=True)
         )
         return not is_worse and self._has_quorums()
@@ -38,22 +38,27 @@ class Readiness:
             return False
         if self.serves(BucketProperties()):
             return True
-        # A local quorum may need no link, so a node that starts first waits for news from the other sites.
+        # A local quorum may be reachable without any link. So a starting node counts as unfit, and not ready,
+        # until it has heard from the other sites.
         site = self._batches.routes.site
         if site is None or self._batches.node in site.choice.unfit:
             return False
-        return any(self.serves(kind) for kind in self._buckets.kinds() if kind.r == kind.w == "local")
+        return any(
+            self.serves(properties)
+            for properties in self._buckets.kinds()
+            if properties.r == properties.w == "local"
+        )
 
     def serves(self, properties: BucketProperties) -> bool:
-        """Return True if enough replicas or fallbacks are up for all keys of such a bucket."""
+        """Return True if enough replicas or fallbacks are up for every key, given a bucket's properties."""
         targets = self._batches.view.targets(properties.n)
         return targets.n > 0 and not any(
-            selection.lacks_quorum(side, need).any()
-            for side in filter(None, (targets, targets.also))
-            for need in {*quorum_sizes_of(properties, None, side.n)[:2]}
+            selection.lacks_quorum(replicas, need).any()
+            for replicas in filter(None, (targets, targets.also))
+            for need in {*quorum_sizes_of(properties, None, replicas.n)[:2]}
         )
 
     def was_ready(self) -> bool:
-        """Return True once those quorums have been reachable. Later, a missed quorum is an error."""
+        """Return True if the quorums have ever been reachable. From then on, a missed quorum is an error."""
         self._was_ready = self._was_ready or self._has_quorums()
         return self._was_ready

@@ -1,4 +1,10 @@
-"""Refusals of a batch's operations. Each gets an error, or the status AGAIN, to run by itself."""
+"""Ends the operations that a batch cannot complete, with an error or with the status AGAIN.
+
+The coordinator's modules call these helpers. To *leave* an operation is to give it the status AGAIN without
+executing it. Its caller then retries it on the slow path, normally in a command handler.
+
+The module also builds the errors for missed quorums, and encodes errors for replies to forwarded operations.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +61,10 @@ _REFUSAL_REASONS: Final = {
 
 
 def refusal_reason(node: NodeId, status: int, health: NodeHealth) -> tuple[str, str]:
-    """The node that is to blame if a replica has not taken a set, and the reason."""
+    """Return the node to blame and the reason, for a version set that a replica has rejected.
+
+    If the replica rejected the timestamp, and this node's own clock is wrong, this node is blamed.
+    """
     if status == replica.CLOCK:
         health.look()
         if isinstance(health.trouble, ClockError):
@@ -63,26 +72,26 @@ def refusal_reason(node: NodeId, status: int, health: NodeHealth) -> tuple[str, 
     return node, _REFUSAL_REASONS.get(status, "refused the write")
 
 
-def _replica_set_name(which: int, view: View) -> str:
-    """The name of a replica set in error messages."""
-    if which in _REPLICA_SETS:
-        return _REPLICA_SETS[which]
-    # Each site has two sets, for its present replicas and for its next ones.
-    site = (which.bit_length() - 1 - len(_REPLICA_SETS)) // 2
+def _replica_set_name(set_bit: int, view: View) -> str:
+    """Return the name of a replica set (``quorum_rule.py``) for error messages."""
+    if set_bit in _REPLICA_SETS:
+        return _REPLICA_SETS[set_bit]
+    # Each site has two replica sets: its current replicas, and those after the rebalancing.
+    site = (set_bit.bit_length() - 1 - len(_REPLICA_SETS)) // 2
     return (
         f"replicas in site {view.site_names[site]}" if site < len(view.site_names) else "replicas of a site"
     )
 
 
 def refuse(batch: columns.Batch, error: SadikError) -> None:
-    """Give all operations the same error."""
+    """Fail all operations of a batch with the same error."""
     batch.places[:] = bytes((columns.END,)) * batch.count
     batch.status[:] = bytes((columns.FAILED,)) * batch.count
     batch.errors = dict.fromkeys(range(batch.count), drop_traceback(error))
 
 
 def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
-    """End an operation before it runs: with an error, or with AGAIN, so that it runs by itself."""
+    """End an operation before it runs: with an error, or with the status AGAIN if ``error`` is None."""
     batch.places[index] = columns.END
     batch.status[index] = columns.AGAIN if error is None else columns.FAILED
     if error is not None:
@@ -90,24 +99,25 @@ def end(batch: columns.Batch, index: int, error: SadikError | None) -> None:
 
 
 def leave(batch: columns.Batch, first: int) -> None:
-    """Let the operations from ``first`` on run one by one, because they are too much for one batch."""
+    """Leave the operations from ``first`` on to the slow path, for example if the batch is too large."""
     count = batch.count - first
     batch.places[first:] = bytes((columns.END,)) * count
     batch.status[first:] = bytes((columns.AGAIN,)) * count
-    links, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
+    previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(first):
-        # Only the writes that stay in the batch count for an address.
+        # ``Batch.latest`` must point to a write that stays in the batch.
         while latest[index] >= first:
-            latest[index] = links[latest[index]]
+            latest[index] = previous_write[latest[index]]
 
 
 def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_forwarded: bool) -> bytes:
-    """Leave the runs that need some cold records, so each connection keeps its order.
+    """Leave to the slow path the runs that need cold records, which are not in the page cache.
 
-    A forwarded run has the operations of many clients. If none writes, only those on cold keys are left.
+    A client's run is left as a whole, so that its connection keeps its order. A forwarded run holds the
+    operations of many clients. If it has no writes, only its operations on cold keys are left.
 
     Returns:
-        The batch's digests, with zeros for the cold ones.
+        The batch's digests, with zeros in place of the cold ones.
     """
     keys = {digest[:KEY_DIGEST_BYTES] for digest in cold}
     digests = [batch.digest(index) for index in range(batch.count)]
@@ -118,19 +128,22 @@ def leave_cold(batch: columns.Batch, stops: list[int], cold: list[bytes], is_for
             for index in range(first, stop):
                 if is_whole or is_cold[index]:
                     end(batch, index, None)
-    links, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
+    previous_write, latest = memoryview(batch.previous).cast("i"), memoryview(batch.latest).cast("i")
     for index in range(batch.count if batch.writes else 0):
-        # Only the writes that stay in the batch count for an address.
+        # ``Batch.latest`` must point to a write that stays in the batch.
         while latest[index] >= 0 and batch.places[latest[index]] == columns.END:
-            latest[index] = links[latest[index]]
-    return b"".join([bytes(len(one)) if skips else one for one, skips in zip(digests, is_cold, strict=True)])
+            latest[index] = previous_write[latest[index]]
+    return b"".join(
+        [bytes(len(digest)) if skips else digest for digest, skips in zip(digests, is_cold, strict=True)]
+    )
 
 
 def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
-    """Leave the operations on paused buckets, and on those with a resolver, to the command handlers.
+    """Leave the operations on paused buckets, and on buckets with a resolver, to the command handlers.
 
-    Only a handler calls a bucket's resolver. And only a handler can wait, so all operations from the first
-    paused bucket on are left. Forwarded operations wait only in a sealed bucket.
+    Only a handler calls a bucket's conflict resolver. Only a handler can wait for a pause to end, so all
+    operations from the first paused bucket on are left. Forwarded operations are left only if the bucket is
+    sealed.
     """
     for span in batch.spans:
         is_resolved = is_of_clients and span.bucket.properties.resolver
@@ -143,31 +156,31 @@ def leave_unbatched(batch: columns.Batch, is_of_clients: bool) -> None:
 
 
 def fail_writes(batch: columns.Batch, error: SadikError) -> list[int]:
-    """Fail the writes that this node coordinates, because its engine has refused them; returns these writes.
+    """Fail the writes that this node coordinates, after its engine has refused them. Returns their indices.
 
-    Reads that have seen such a write run again. So do deletes beside other writes if disk or memory is
-    full, because the node takes deletes alone.
+    Reads that have seen such a write get the status AGAIN. If the disk or the memory is full, so do deletes
+    that shared the batch with other writes, because the node still accepts a batch of only deletes.
     """
     drop_traceback(error)
     failed = []
-    frees = isinstance(error, StorageFull) and any(
+    retries_deletes = isinstance(error, StorageFull) and any(
         batch.places[index] == columns.HERE
         and batch.kinds[index] & columns.WRITES
         and not is_delete(batch, index)
         for index in range(batch.count)
     )
     batch.drop_sets()
-    links = memoryview(batch.previous).cast("i")
+    previous_write = memoryview(batch.previous).cast("i")
     for index in range(batch.count):
         if batch.places[index] != columns.HERE:
             continue
-        if frees and is_delete(batch, index):
+        if retries_deletes and is_delete(batch, index):
             batch.status[index] = columns.AGAIN
         elif batch.kinds[index] & columns.WRITES:
             batch.status[index] = columns.FAILED
             batch.errors[index] = error
             failed.append(index)
-        elif links[index] >= 0:
+        elif previous_write[index] >= 0:
             batch.status[index] = columns.AGAIN
     return failed
 
@@ -179,39 +192,40 @@ def set_refusal_errors(
     health: NodeHealth,
     is_of_clients: bool,
 ) -> int:
-    """Set the errors of the operations that routing has refused, and return their number.
+    """Set the errors of the operations that routing has rejected, and return their number.
 
-    A client's operation that needs a relay is left to the command handlers instead.
+    A client's operation that must be relayed around a broken link is left to the command handlers instead.
     """
-    trouble, view = health.trouble, routes.view
+    problem, view = health.trouble, routes.view
     refused = 0
     for span in batch.spans:
         bucket = span.bucket
         targets, serving = view.targets(bucket.properties.n, bucket.name), routes.serving(bucket)
-        # Writes must reach the next replicas, too.
+        # During rebalancing, writes also need a quorum of the next replicas (``targets.also``).
         replicas = [
             (
-                one,
-                routes.asked(bucket, one),
-                quorum_sizes_of(bucket.properties, options, one.n),
+                side_targets,
+                routes.asked(bucket, side_targets),
+                quorum_sizes_of(bucket.properties, options, side_targets.n),
                 serving and serving.quorums[side],
             )
-            for side, one in enumerate((targets, targets.also))
-            if one
+            for side, side_targets in enumerate((targets, targets.also))
+            if side_targets
         ]
         for index in range(span.first, span.stop):
             partition = view.partition_of(batch.digest(index))
             if is_of_clients and serving and serving.is_relayed[partition] and not bucket.is_exact:
-                # Also a write that has its quorum, because it must stay with the read that answers it.
+                # This includes a write that could reach its quorum, because it must stay with the read that
+                # produces its reply.
                 end(batch, index, batch.errors.get(index))
             if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
             refused += 1
             write = bool(batch.kinds[index] & columns.WRITES)
-            found = (_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write])
-            batch.errors[index] = next(filter(None, found), None) or (
-                trouble
-                if trouble is not None and view.me in targets.primaries[partition]
+            shortages = (_shortage(*side, partition, view, write=write) for side in replicas[: 1 + write])
+            batch.errors[index] = next(filter(None, shortages), None) or (
+                problem
+                if problem is not None and view.me in targets.primaries[partition]
                 else Misrouted(
                     f"node {health.node} does not coordinate this key by layout {view.layout.version}; "
                     "nothing was done"
@@ -222,7 +236,7 @@ def set_refusal_errors(
 
 def _shortage(
     targets: Targets,
-    places: selection.Numbers,
+    reachable: selection.Numbers,
     quorum_sizes: QuorumSizes,
     local: selection.LocalQuorums | None,
     partition: int,
@@ -230,8 +244,8 @@ def _shortage(
     *,
     write: bool,
 ) -> QuorumMissed | None:
-    """The error of an operation that lacks replicas; None if there are enough."""
-    primaries, asked = targets.primaries[partition].tolist(), places[partition].tolist()
+    """Return the error for an operation that has too few reachable replicas, or None if it has enough."""
+    primaries, asked = targets.primaries[partition].tolist(), reachable[partition].tolist()
     need, need_primary = (quorum_sizes.w, quorum_sizes.pw) if write else (quorum_sizes.r, quorum_sizes.pr)
     if need == quorum.LOCAL:
         need = targets.n // 2 + 1 if local is None else int(local.needs[partition])
@@ -239,8 +253,10 @@ def _shortage(
         return short
     need = max(need, 1)
     live = sum(number != NOBODY for number in asked)
-    own = sum(number == fallback != NOBODY for number, fallback in zip(primaries, asked, strict=True))
-    if live and live >= need and own >= need_primary:
+    live_primaries = sum(
+        number == fallback != NOBODY for number, fallback in zip(primaries, asked, strict=True)
+    )
+    if live and live >= need and live_primaries >= need_primary:
         return None
     reasons = tuple(
         (str(view.nodes[number]), "down")
@@ -248,14 +264,14 @@ def _shortage(
         if number not in (NOBODY, fallback)
     )
     who = "replicas"
-    if live >= need and own < need_primary:
-        live, need, who = own, need_primary, "primaries"
+    if live >= need and live_primaries < need_primary:
+        live, need, who = live_primaries, need_primary, "primaries"
     text = f"{live} of {need} {who} can be reached; nothing was done"
     return QuorumMissed(text, required=need, received=0, reasons=reasons)
 
 
 def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> QuorumMissed | None:
-    """The error of an operation that lacks replicas in a site; None if there are enough."""
+    """Return the error for an ``each`` quorum if some site lacks a majority, or else None."""
     pairs = list(zip(primaries, asked, strict=True))
     copies = Counter(view.sites[owner] for owner, _ in pairs)
     live = Counter(
@@ -270,19 +286,20 @@ def _shortage_of_site(primaries: list[int], asked: list[int], view: View) -> Quo
 
 
 def leave_to_others(batch: columns.Batch, index: bytes | Sequence[int], routes: Routes, node: NodeId) -> None:
-    """Let the operations that ``node`` has refused run by themselves, if another replica can coordinate.
+    """Give AGAIN to the operations that ``node`` refused to coordinate, if another replica can do so.
 
     Args:
-        index: The operations that the node was to coordinate, perhaps packed.
+        index: The indices of the operations that ``node`` was to coordinate, as a list or as packed int32.
     """
     asked = memoryview(index).cast("i") if isinstance(index, bytes) else index
     refused = [i for i in asked if i in batch.errors and is_refusal(batch.errors[i])]
-    # Only the owner can run an operation of an exact bucket.
-    exact = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_exact]
-    refused = [i for i in refused if not any(i in span for span in exact)]
+    # Only the leader can run an operation on a strongly consistent bucket.
+    strong = [range(span.first, span.stop) for span in batch.spans if span.bucket.is_exact]
+    refused = [i for i in refused if not any(i in span for span in strong)]
     if not refused:
         return
-    # If only W was reachable, a repeated read would see the write that it belongs to.
+    # Do not retry the read of a key whose write has succeeded, as when W was reachable but R was not. The
+    # repeated read would see the write of its own command.
     written = {
         batch.digest(i)[:KEY_DIGEST_BYTES]
         for i in asked
@@ -305,66 +322,69 @@ def set_quorum_errors(flight: Flight, view: View, runs: Sequence[int]) -> None:
     """Set the errors of the operations that have missed their quorum in some runs."""
     batch, tally = flight.batch, flight.tally
     reasons = tuple(flight.reasons[:_REASONS_MAX])
-    shown: dict[tuple[bool, int, int, int], QuorumMissed] = {}
+    errors: dict[tuple[bool, int, int, int], QuorumMissed] = {}
     for run in runs:
         for index in flight.operations(run):
             if batch.status[index] != columns.FAILED or index in batch.errors:
                 continue
             write = bool(batch.kinds[index] & columns.WRITES)
-            which, got, need = tally.lacking(index)
-            key = (write, which, need, got)
-            if key not in shown:
-                done = "may have been applied" if write else "nothing was read"
-                shown[key] = QuorumMissed(
-                    f"{got} of {need} {_replica_set_name(which, view)} answered; {done}",
+            set_bit, got, need = tally.lacking(index)
+            key = (write, set_bit, need, got)
+            if key not in errors:
+                outcome = "may have been applied" if write else "nothing was read"
+                errors[key] = QuorumMissed(
+                    f"{got} of {need} {_replica_set_name(set_bit, view)} answered; {outcome}",
                     maybe_applied=write,
                     required=need,
                     received=got,
                     reasons=reasons,
                 )
-            batch.errors[index] = shown[key]
+            batch.errors[index] = errors[key]
 
 
 def set_forwarded_errors(
     batch: columns.Batch, index: bytes, wanted: bytes, failures: bytes, node: NodeId
 ) -> list[int]:
-    """Copy a coordinator's errors to those of the operations ``index`` that are ``wanted``.
+    """Copy the errors in a coordinator's reply to the forwarded operations.
 
+    Args:
+        index: The packed indices of the forwarded operations.
+        wanted: One byte for each of them, which is 0 if it is already decided and must not change.
     Returns:
-        The operations that the node has refused as misrouted.
+        The indices of the operations that the coordinator has rejected as misrouted.
     Raises:
-        ProtocolError: ``failures`` cannot be read.
+        ProtocolError: ``failures`` is malformed.
     """
     errors = decode_failures(failures, node)
     misrouted = []
-    for place, i in enumerate(np.frombuffer(index, np.int32).tolist()):
-        if wanted[place] and batch.status[i] == columns.FAILED:
-            error = batch.errors[i] = errors.get(place) or Unavailable(
+    for position, i in enumerate(np.frombuffer(index, np.int32).tolist()):
+        if wanted[position] and batch.status[i] == columns.FAILED:
+            error = batch.errors[i] = errors.get(position) or Unavailable(
                 f"node {node} failed without a reason; may have been applied", maybe_applied=True
             )
             if isinstance(error, Misrouted):
                 misrouted.append(i)
-        elif wanted[place] and place in errors and batch.kinds[i] & columns.CONTEXTS:
-            batch.errors[i] = errors[place]
+        elif wanted[position] and position in errors and batch.kinds[i] & columns.CONTEXTS:
+            batch.errors[i] = errors[position]
     return misrouted
 
 
-def encode_failures(found: Mapping[int, SadikError], first: int, stop: int) -> bytes:
-    """The errors of operations ``first`` <= i < ``stop``, counted from the first; ``b""`` for none."""
-    if not found:
+def encode_failures(errors: Mapping[int, SadikError], first: int, stop: int) -> bytes:
+    """Encode the errors of operations ``first`` <= i < ``stop`` by ``i - first``; ``b""`` for none."""
+    if not errors:
         return b""
-    failures = [(i - first, encode_failure(error)) for i, error in found.items() if first <= i < stop]
+    failures = [(i - first, encode_failure(error)) for i, error in errors.items() if first <= i < stop]
     return msgspec.msgpack.encode(failures) if failures else b""
 
 
 def decode_failures(payload: bytes, sender: NodeId) -> dict[int, SadikError]:
-    """Errors by the place of their operation.
+    """Decode the result of ``encode_failures``: the errors by the position of their operation.
 
     Raises:
-        ProtocolError: The payload is no list of failures.
+        ProtocolError: The payload is not a list of failures.
     """
     try:
         failures = msgspec.msgpack.decode(payload, type=list[tuple[int, bytes]])
     except DECODE_ERRORS as error:
         raise ProtocolError(f"errors of forwarded operations cannot be read: {error}") from None
-    return {place: decode_failure(failure, sender) for place, failure in failures}
+    return {position: decode_failure(failure, sender) for position, failure in failures}
