@@ -1,6 +1,8 @@
-"""Estimates whether a node has the memory and disk space for more records, before a long copy begins.
+"""Capacity checks: estimates whether nodes have the memory and disk space for more records.
 
-The memory estimate is meant as an upper bound, because a node that ends just above its limit refuses writes.
+They run before an operation that copies much data, such as a layout change (``layout_shortages``) or a change
+of a bucket's properties (``bucket_shortages``). The inputs are the ``Usage`` reports of the nodes. The memory
+estimate is meant as an upper bound, because a node that ends up just above its limit rejects writes.
 """
 
 from __future__ import annotations
@@ -17,36 +19,41 @@ from sadik.node.buckets.registry import BucketProperties
 from sadik.node.room import Amount, Room, Usage
 
 INDEX_BYTES: Final = 50
-"""The memory of one record in the index of the log engine: up to 41 bytes, and holes in the heap."""
+"""The memory per record in the index of the log engine: up to 41 bytes, plus heap fragmentation."""
 _OBJECT_BYTES: Final = 450
-"""The memory of one more record in the memory engine, beside its bytes.
+"""The memory overhead of one more record in the memory engine, in addition to its bytes.
 
-A node that gets a third more records takes 210 bytes for each, or 450 if its hash tables double.
+A node whose records grow by a third takes 210 bytes for each, or 450 if its hash tables double.
 """
 _BUFFERS_BYTES_MAX: Final = 16 << 20
 """The memory of the pages in flight. Three sources with two pages of 1 MiB each were measured at 11 MiB."""
 _ONE_TABLE: Final = 1.75
-"""A bucket that is together has one table in the index. A node keeps memory free for a larger copy of it."""
+"""The factor on the records of a single-partition (``together``) bucket.
+
+Such a bucket has one hash table in the index, and a node keeps memory free for a larger copy of that table.
+"""
 
 _Gain = tuple[NodeId, float, float]
-"""A process, and the records and bytes that it gets."""
+"""A process, and the number of records and bytes that it will receive."""
 
 
 def memory_for(engine: str, records: float, size: float) -> float:
-    """The most memory that a node takes while it receives some records with ``size`` stored bytes."""
+    """Return the peak extra memory of a node that receives ``records`` records of ``size`` bytes."""
     stored = {"log": INDEX_BYTES * records, "memory": _OBJECT_BYTES * records + size}.get(engine, 0)
     # A page is held as a frame and as decoded records. The heap keeps a part of that memory afterwards.
     return stored + min(2 * size, _BUFFERS_BYTES_MAX)
 
 
-def shortage_of(room: Room, records: float, size: float) -> str:
-    """Say what the node lacks for some more records; empty if they fit."""
-    more = memory_for(room.engine, records, size)
-    if more and 0 < room.memory_max_bytes < room.memory_bytes + more:
-        needed, limit = _mib(room.memory_bytes + more), room.memory_max_bytes >> 20
+def shortage_of(capacity: Room, records: float, size: float) -> str:
+    """Describe the memory or disk that a node lacks for more records; empty if they fit."""
+    extra_memory = memory_for(capacity.engine, records, size)
+    if extra_memory and 0 < capacity.memory_max_bytes < capacity.memory_bytes + extra_memory:
+        needed, limit = _mib(capacity.memory_bytes + extra_memory), capacity.memory_max_bytes >> 20
         return f"would need about {needed} MiB of memory, and its --memory-max is {limit} MiB"
-    if room.disk_free_bytes is not None and size > room.disk_free_bytes:
-        return f"would need about {_mib(size)} MiB more disk, and has {room.disk_free_bytes >> 20} MiB free"
+    if capacity.disk_free_bytes is not None and size > capacity.disk_free_bytes:
+        return (
+            f"would need about {_mib(size)} MiB more disk, and has {capacity.disk_free_bytes >> 20} MiB free"
+        )
     return ""
 
 
@@ -58,9 +65,9 @@ def layout_shortages(
     """Describe each node that lacks the capacity for the partitions that a plan gives it.
 
     Args:
-        usages: By process. Missing nodes are not checked.
-        together: The buckets that have all their keys in one partition, with their data by process. Each
-            counts for the new replicas of that partition. Other data counts with its mean per partition.
+        usages: The usage of each process. Missing nodes are not checked.
+        together: The single-partition buckets, each with its data by process. All data of such a bucket is
+            charged to the new replicas of its partition. Other data is estimated from the mean per partition.
     """
     spread = {name: usage.held for name, usage in usages.items()}
     gains: list[_Gain] = []
@@ -85,7 +92,7 @@ def bucket_shortages(
     *,
     is_copy: bool,
 ) -> list[str]:
-    """Describe each node that lacks the capacity for its replicas of a bucket with other properties.
+    """Describe each node that lacks the capacity for a bucket after its properties change.
 
     Args:
         usages: By process, with only this bucket's data as ``held``. Missing nodes are not checked.
@@ -99,7 +106,7 @@ def bucket_shortages(
 
 
 def _replicas(view: View, properties: BucketProperties) -> Counter[NodeId]:
-    """Each node's share of a bucket, in partitions. The one partition of ``together`` counts for all."""
+    """Return how many partitions of a bucket each node holds. A ``together`` partition counts as all."""
     primaries = view.targets(properties.n).primaries
     if properties.together:
         primaries = primaries[[properties.partition or 0] * len(primaries)]

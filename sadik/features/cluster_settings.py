@@ -1,7 +1,7 @@
-"""Settings that hold for the whole cluster, in a table that gossip shares.
+"""Cluster-wide settings, such as ``notify-keyspace-events``, in a table that gossip replicates.
 
-The table is one value in the engine's system table. Each setting has its own timestamp, and the later value
-wins.
+The table is one value in the engine's system table. Each setting is a last-write-wins register with its own
+timestamp. Gossip calls ``ClusterSettings.export`` and ``ClusterSettings.merge``.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _Value = Annotated[str, msgspec.Meta(max_length=1024)]
 
 
 class SharedSettings(Packed, array_like=True, frozen=True):
-    """The table on disk and between nodes. Each setting has the time of its change, and its value."""
+    """The table as stored and sent. Each setting has the time of its change in ms, and its value."""
 
     settings: dict[Name, tuple[Unsigned, _Value]]
 
@@ -35,8 +35,8 @@ def stored_settings(engines: Iterable[Engine]) -> SharedSettings:
     settings: dict[str, tuple[int, str]] = {}
     for value in (value for engine in engines for name, value in engine.system_items() if name == _RECORD):
         with reading(ClusterSettings.name):
-            found = msgspec.msgpack.decode(value, type=SharedSettings).settings
-        settings |= {name: max(one, settings.get(name, one)) for name, one in found.items()}
+            table = msgspec.msgpack.decode(value, type=SharedSettings).settings
+        settings |= {name: max(setting, settings.get(name, setting)) for name, setting in table.items()}
     return SharedSettings(settings)
 
 
@@ -66,17 +66,17 @@ class ClusterSettings:
         self.on_change.subscribe(node.members.local_change)
 
     def get(self, name: str) -> str:
-        """The value of a setting; empty if nobody has set it."""
+        """Return the value of a setting; empty if it has never been set."""
         return self._settings.get(name, (0, ""))[1]
 
     async def change(self, name: str, value: str) -> None:
-        """Change a setting here and at all linked nodes. Gossip tells those that do not answer."""
+        """Change a setting here and on all connected nodes. Gossip informs those that do not answer."""
         async with self._node.members.changing(self, name.encode()):
             changed_ms = max(self._node.clock.wall_ms(), self._settings.get(name, (0, ""))[0] + 1)
             await self._node.sync.secure(self._store(self._settings | {name: (changed_ms, value)}))
 
     async def add_missing(self, values: Mapping[str, str]) -> list[str]:
-        """Set the settings that nobody has set, so that any change wins over them. Returns their names."""
+        """Add the unset settings, with timestamp 0 so that any change wins. Returns their names."""
         missing = {name: (0, value) for name, value in values.items() if name not in self._settings}
         if len(self._settings | missing) > _SETTINGS_MAX:
             raise LimitReached(f"a cluster has at most {_SETTINGS_MAX} settings")
@@ -89,14 +89,16 @@ class ClusterSettings:
         return encode(SharedSettings(self._settings))
 
     def merge(self, data: bytes) -> bool:
-        """Merge another node's export; True if it had news. Raises like ``SharedTable.merge``."""
-        theirs = decode_settings(data)
-        news = {name: one for name, one in theirs.items() if one > self._settings.get(name, (-1, ""))}
-        if len(self._settings | news) > _SETTINGS_MAX:
+        """Merge another node's export; True if anything changed. Raises like ``SharedTable.merge``."""
+        remote = decode_settings(data)
+        newer = {
+            name: setting for name, setting in remote.items() if setting > self._settings.get(name, (-1, ""))
+        }
+        if len(self._settings | newer) > _SETTINGS_MAX:
             raise ProtocolError(f"more than {_SETTINGS_MAX} settings")
-        if news:
-            self._store(self._settings | news)
-        return bool(news)
+        if newer:
+            self._store(self._settings | newer)
+        return bool(newer)
 
     def _store(self, settings: dict[str, tuple[int, str]]) -> int:
         ticket = self._engine.system_put(_RECORD, encode(SharedSettings(settings)))
@@ -106,5 +108,5 @@ class ClusterSettings:
 
     def _keep(self, settings: dict[str, tuple[int, str]]) -> None:
         self._settings = settings
-        for name, one in settings.items():
-            self.summary.put(name.encode(), msgspec.msgpack.encode((name, *one)))
+        for name, setting in settings.items():
+            self.summary.put(name.encode(), msgspec.msgpack.encode((name, *setting)))

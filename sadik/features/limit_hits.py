@@ -1,4 +1,4 @@
-"""Counts how often the limits of a node have hit its clients, for a metric and for the doctor."""
+"""Counts how often clients have hit a node's resource limits, for a metric and ``sadik doctor``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _RECENT_NS: Final = 600_000_000_000
 
 
 class LimitHits:
-    """The hits of each limit since the start."""
+    """The number of hits of each limit since the node started, and the time of the latest."""
 
     def __init__(self, clock: Clock) -> None:
         self.counts: dict[str, int] = dict.fromkeys(get_args(Limit), 0)

@@ -34,7 +34,7 @@ class Right(Enum):
 
     STRANGER = ("be here", Level.NONE, False)
     """Requires nothing, not even a log-in."""
-    # Requires a log-in, but no access to any bucket.
+    # The next one requires a log-in, but no access to any bucket.
     ANYONE = ("log in", Level.NONE, False)
     READ = ("read", Level.READ, False)
     WRITE = ("write", Level.WRITE, False)

@@ -1,14 +1,21 @@
-"""Gives each expired or evicted key one event, whichever node coordinates the key at the time.
+"""Publishes one keyspace event per expired or evicted key, even if the key's coordinator changes.
 
-Each replica ends a key by itself, and the key's coordinator announces that. But the coordinator may stop just
-then, or may get the key after it has ended it. So it reports its events to all nodes by ANNOUNCED. A replica
-that gets no report announces the key itself, after the same check by a read quorum.
+An *ending* is the expiry or eviction of a record on one replica. To *announce* it is to publish its event to
+subscribers. Every replica expires or evicts a key on its own, and ``events.py`` passes each ending to this
+module.
 
-Two nodes may so announce one key. The subscriber's node therefore drops an event that it knows from another
-node. So a replica that is too impatient costs only messages.
+Normally the key's coordinator announces the ending, for an expiry after a read quorum has confirmed it
+(``expiry_checks.py``). But the coordinator may stop just then, or a node may become coordinator after it has
+removed the key. So a node reports the ids of the events that it has announced to all nodes, in an ANNOUNCED
+message. The other replicas wait for that report. A replica that gets none in time announces the ending
+itself, after the same quorum read.
 
-A node that returns does not know yet which nodes have subscribers. Its events would miss these, and its
-reports would silence the replicas. So it first waits for the report that each node sends on a new link.
+Two nodes may therefore announce the same ending. The subscriber's node drops an event that it already knows
+from another node (``note``), so a timeout that is too short costs only messages.
+
+A node that reconnects to the cluster does not know yet which nodes have subscribers. Its events would miss
+those subscribers, and its reports would stop the other replicas from announcing. So it defers its checks
+until it has the report that each node sends on a new connection.
 """
 
 from __future__ import annotations
@@ -42,17 +49,17 @@ EventId = tuple[Unsigned, Unsigned]
 """A hash of the key and the event's name, and a number that rises with each such event of the key."""
 
 _WAIT_MS: Final = 1500
-"""A replica waits this long for a report, if the key may have changed its coordinator."""
+"""A replica waits this long for a report, if the key's coordinator may have changed."""
 _WAIT_ROUND_TRIPS: Final = 2
-"""The coordinator asks a read quorum, and then reports."""
+"""The round trips that are added to the wait: the coordinator reads a quorum, and then reports."""
 _LONG_WAIT_MS: Final = 30_000
-"""The wait without such a change. The coordinator is then busy, or has never had the key."""
+"""The wait without a change of coordinator, which is then busy or has never had the key."""
 _KEPT_MS: Final = GRACE_MS // 2
 """Every replica keeps an expired record for this long, even if its clock is ahead."""
 _EVENTS_MAX: Final = 65_536
-"""The most events that wait, and the least that a node remembers."""
+"""The maximum length of each queue of waiting events, and the minimum number of remembered ids."""
 _REPORTED_AGAIN_MAX: Final = 8192
-"""A new link gets a report of this many of the node's latest events."""
+"""A newly connected node is sent a report of this many of this node's latest events."""
 _CHECKS_PER_TICK: Final = 2048
 
 
@@ -68,11 +75,13 @@ class AnnouncedEvents(Packed, frozen=True):
 
 
 class Ending(NamedTuple):
-    """A record that this replica has ended.
+    """The expiry or eviction of a record on this replica, whose event may have to be published.
 
     Attributes:
-        ended_ms: No node has announced it before this time.
-        stamp: The newest stamp that this replica has of the record.
+        field: The field of a hash, or None for a whole key.
+        ended_ms: The time of the expiry or eviction. No node has announced it before this time.
+        stamp: The newest timestamp that this replica has of the record.
+        announce: Publishes the event.
     """
 
     bucket: Bucket
@@ -85,10 +94,10 @@ class Ending(NamedTuple):
 
 
 class Endings(Feature):
-    """The events that the nodes have announced, and those that this replica still waits for.
+    """Tracks which events the nodes have announced, and the endings that still wait for a report.
 
     Attributes:
-        is_on: Events of expired or evicted keys are switched on.
+        is_on: Events for expired or evicted keys are enabled.
     """
 
     def __init__(
@@ -102,35 +111,39 @@ class Endings(Feature):
         self._batches, self._routing, self._peers = batches, routing, peers
         self._clock, self._checks = clock, checks
         self.is_on = False
-        # The actor with which each linked node has started.
+        # The actor id with which each connected node has started.
         self._linked: dict[NodeId, int] = {}
         self._heard: set[NodeId] = set()
+        # When this node reconnected to a majority. It is None once checks are no longer deferred.
         self._returned_ns: int | None = None
         self._rejoined_ns = 0
         self._deferred: deque[tuple[Bucket, ExpiredRecord]] = deque(maxlen=_EVENTS_MAX)
-        # By the hash of an event, its latest number and the node that has announced it.
+        # By the hash of an event, its latest number and the node that has announced it. There are two
+        # generations: when the current one is full, the previous one is dropped. Events up to
+        # ``_forgotten_ms`` may then be unknown.
         self._known: dict[int, tuple[int, NodeId]] = {}
         self._known_before: dict[int, tuple[int, NodeId]] = {}
         self._known_since_ms = self._forgotten_ms = self._rerouted_ms = 0
         self._routed_by: object = None
         self._unreported: list[EventId] = []
         self._reported: deque[EventId] = deque(maxlen=_REPORTED_AGAIN_MAX)
-        # Each ending has the monotonic time at which its wait began.
+        # Endings that wait for a report, each with the monotonic time at which its wait began. After the
+        # short wait, an ending moves to the second queue.
         self._waiting: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
         self._waiting_long: deque[tuple[int, Ending]] = deque(maxlen=_EVENTS_MAX)
         peers.on_batch(Kind.ANNOUNCED, self._on_reports)
         peers.watch(self._on_link_up, self._on_link_down)
 
-    # Events that are announced.
+    # Announced events.
 
     def _announcer(self, event: EventId) -> NodeId | None:
         known = self._known.get(event[0]) or self._known_before.get(event[0])
         return known[1] if known is not None and known[0] >= event[1] else None
 
     def note(self, node: NodeId, event: EventId) -> bool:
-        """Note that a node has announced an event; False if another node was first."""
-        if (first := self._announcer(event)) is not None:
-            return first == node
+        """Record that a node has announced an event. Returns False if another node announced it first."""
+        if (announcer := self._announcer(event)) is not None:
+            return announcer == node
         self._known[event[0]] = event[1], node
         if len(self._known) >= _EVENTS_MAX:
             self._known, self._known_before = {}, self._known
@@ -138,7 +151,7 @@ class Endings(Feature):
         return True
 
     def claim(self, event: EventId) -> bool:
-        """Whether this node is to publish an event now. If so, the other nodes get a report."""
+        """Claim an event for this node, and report it to the others. False if it is already announced."""
         if self._announcer(event) is not None:
             return False
         self.note(self._batches.node, event)
@@ -181,10 +194,10 @@ class Endings(Feature):
             except ProtocolError as error:
                 log.warning("node %s sent a malformed report of events: %s", node, error)
 
-    # Events that are still to come.
+    # Endings that are not announced yet.
 
     def coordinates(self, bucket: Bucket, key: bytes) -> bool:
-        """Whether this node is the first to announce the end of a key."""
+        """Whether this node coordinates a key, and so announces its ending without waiting."""
         return self._has_majority(bucket) and self._routing.route(bucket.name, key, single=True) is None
 
     def is_per_site(self, bucket: Bucket) -> bool:
@@ -194,11 +207,14 @@ class Endings(Feature):
     def actors_of_site(self) -> list[int]:
         """Return the known actors of the other nodes in this site."""
         view = self._batches.view
-        near = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
-        return [self._linked[node] for node in near if node in self._linked]
+        site_nodes = [node for node, site in zip(view.nodes, view.sites, strict=True) if not site]
+        return [self._linked[node] for node in site_nodes if node in self._linked]
 
     def _has_majority(self, bucket: Bucket) -> bool:
-        """A node that is cut off may have an old expiry. A site with its own quorums goes on alone."""
+        """Whether this node reaches enough nodes to announce. An isolated one may have a stale expiry.
+
+        A site with its own quorums continues alone.
+        """
         view, routes = self._batches.view, self._batches.routes
         return (
             routes.of(bucket) is not routes
@@ -206,7 +222,7 @@ class Endings(Feature):
         )
 
     def yields(self, bucket: Bucket, key: bytes) -> bool:
-        """Return True if another replica must announce a key's event, because this node lacks links."""
+        """Whether another replica must announce a key's event, because this node lacks connections."""
         view, routes = self._batches.view, self._batches.routes
         if not routes.indirect or bucket.is_exact:
             return False
@@ -214,14 +230,14 @@ class Endings(Feature):
         partition = view.partition_of(digest_in_bucket(bucket, key))
         primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
         if targets.live_primaries[partition] <= targets.n // 2 and primaries & routes.indirect:
-            # A primary behind a broken link may have renewed the key, and a fallback would not know.
+            # A primary behind a broken connection may have extended the TTL, and a fallback would not know.
             return True
         # A demoted node may still coordinate in its site, but its events would miss some subscribers.
         demoted = routes.choice.passed_over | routes.choice.topology.demoted
         return self._batches.node in demoted and not primaries <= demoted
 
     def check(self, ending: Ending) -> None:
-        """Announce an ending if a read quorum confirms it, and wait for a report if there is no quorum."""
+        """Announce an ending if a read quorum confirms it. Without a quorum, wait for a report instead."""
         if self.yields(ending.bucket, ending.key):
             self.wait_for(ending)
             return
@@ -234,26 +250,32 @@ class Endings(Feature):
             self._deferred.append((ending.bucket, record))
 
     def _read(self, bucket: Bucket, record: ExpiredRecord) -> None:
+        """Start the quorum read for a record. With a coordinator per site, read all live primaries."""
         view, options = self._batches.view, DEFAULT
         if self.is_per_site(bucket):
-            # Any site may have renewed the key, and the event would reach that site's subscribers.
+            # Any site may have extended the TTL, and the event would reach that site's subscribers.
             live = view.targets(bucket.properties.n, bucket.name).live_primaries
             if count := int(live[view.partition_of(digest_in_bucket(bucket, record.key))]):
                 options = RequestOptions(r=count, pr=count)
         self._checks.add(bucket, options, record)
 
     def _announce(self, ending: Ending, removed_ms: int) -> None:
-        """Announce a confirmed ending. It also stands for missed renewals that the replicas have removed."""
+        """Announce a confirmed ending, and claim the key's expiries up to ``removed_ms`` too.
+
+        The event then also covers TTL extensions that this node missed, and whose records the replicas have
+        since removed.
+        """
         ending.announce()
         if ending.field is None:
             self.claim((ending.id[0], removed_ms))
 
     def wait_for(self, ending: Ending) -> None:
-        """Announce an ending later, unless another node does."""
+        """Queue an ending, to be announced later unless another node reports it first."""
         if self._is_open(ending):
             self._waiting.append((self._clock.monotonic_ns(), ending))
 
     def _is_open(self, ending: Ending) -> bool:
+        """Whether no node has announced an ending, and this node would still remember if one had."""
         return ending.ended_ms > self._forgotten_ms and self._announcer(ending.id) is None
 
     def on_tick(self, now_ns: int) -> None:
@@ -274,10 +296,11 @@ class Endings(Feature):
                 while self._deferred:
                     self._read(*self._deferred.popleft())
         while self._waiting and now_ns - self._waiting[0][0] > wait_ns:
-            if self._is_open((first := self._waiting.popleft())[1]):
-                self._waiting_long.append(first)
+            if self._is_open((oldest := self._waiting.popleft())[1]):
+                self._waiting_long.append(oldest)
         if now_ns - self._rejoined_ns < 2 * wait_ns:
-            # This node may have missed renewals, so the replicas that know the true expiry go first.
+            # This node may have missed TTL extensions while it was cut off, so let the replicas that know the
+            # true expiry announce first.
             return
         for _ in range(min(len(self._waiting_long), _CHECKS_PER_TICK)):
             since_ns, ending = self._waiting_long[0]

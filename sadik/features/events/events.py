@@ -1,7 +1,11 @@
 """Keyspace notifications: their setting, their channels, and the events that no command causes.
 
-The node that commits a command announces its events (``commands/events.py``). Each replica ends an expired or
-evicted key by itself, and one of them announces that (``endings.py``).
+The node that commits a command publishes ("announces") its events (``commands/events.py``). Expiry and
+eviction have no command: each replica removes the key on its own. For these, the store's change feed calls
+``KeyEvents._before_end`` before it replaces or removes a record. That method decides whether the write ends a
+key or a hash field, and ``endings.py`` then ensures that only one replica announces it.
+
+An event's class is one letter of Redis's ``notify-keyspace-events`` setting.
 """
 
 from __future__ import annotations
@@ -58,11 +62,13 @@ class KeyEvents:
     """Publishes the keyspace notifications of one node.
 
     Attributes:
-        classes: The letters of the events that are switched on.
-        of_commands: Some of these events come from commands.
-        of_fast_writes: Some come from fast-path writes. Kernels make no events, so handlers must run these.
-        publish: Takes a channel, a message, the bucket and key of the event, and the id of an ending.
-        endings: Knows which node has announced an expired or evicted key.
+        classes: The letters of the event classes that are enabled.
+        of_commands: Some enabled events come from commands.
+        of_fast_writes: Some enabled events come from fast-path writes. Kernels create no events, so handlers
+            must run these writes.
+        publish: Called with a channel, a message, the bucket and key of the event, and the event's id if it
+            is an expiry or eviction.
+        endings: Tracks which node has announced an expired or evicted key.
     """
 
     def __init__(
@@ -72,7 +78,8 @@ class KeyEvents:
         self._settings, self._store, self._view = settings, store, view
         self.endings = endings
         self._started_ms = store.clock.wall_ms()
-        # By the digest of a hash, the expiry and digest of the last field that the present write ends.
+        # By the digest of a hash, the expiry and digest of the last of its fields that the current write
+        # removes as expired.
         self._last_fields: dict[bytes, tuple[int, bytes]] = {}
         settings.on_change.subscribe(self._on_settings)
         self._on_settings()
@@ -94,79 +101,97 @@ class KeyEvents:
         if "E" in self.classes:
             self.publish(b"__keyevent@%b__:%b" % (bucket, event.encode()), key, bucket, key, ending)
 
-    def _before_end(self, entry: Entry, following: bytes) -> Callable[[], None] | None:
-        """The announcement for a record that a write replaces or removes (``feed.EndListener``)."""
+    def _before_end(self, entry: Entry, replacement: bytes) -> Callable[[], None] | None:
+        """Inspect a record that a write is about to replace or remove (``feed.EndListener``).
+
+        Args:
+            replacement: The version set that the key will have; empty if the record is removed.
+        Returns:
+            A callback to run after the write if it expires or evicts the record, otherwise None.
+        """
         stored, is_evicting = entry.value or b"", self._store.changes.is_evicting
         now_ms = self._store.clock.wall_ms()
         if not (is_evicting or 0 <= versions.next_expiry(stored, -1) <= now_ms):
             return None
-        bucket, own = self._store.buckets.of(entry.name), key_bytes(entry.name)
-        key = entry.name[len(bucket.prefix) + 2 : own]
+        bucket, key_end = self._store.buckets.of(entry.name), key_bytes(entry.name)
+        key = entry.name[len(bucket.prefix) + 2 : key_end]
         if not bucket.has(entry.space) or (bucket.is_exact and not self.endings.coordinates(bucket, key)):
             return None
-        if own < len(entry.name):
-            return self._before_end_of_field(bucket, key, entry, following)
+        if key_end < len(entry.name):
+            return self._before_end_of_field(bucket, key, entry, replacement)
         if has_value(typed.look(stored, bucket.floor, now_ms)):
-            is_gone = is_evicting and not has_value(typed.look(following, bucket.floor, now_ms))
-            return partial(self._on_eviction, bucket, key, stored, following) if is_gone else None
+            is_gone = is_evicting and not has_value(typed.look(replacement, bucket.floor, now_ms))
+            return partial(self._on_eviction, bucket, key, stored, replacement) if is_gone else None
         before = typed.look(stored, bucket.floor, 0)
-        if not has_value(before) or not self._is_news(bucket, stored, following, before.expires_at_ms):
+        if not has_value(before) or not self._is_news(bucket, stored, replacement, before.expires_at_ms):
             return None
         may_have_ended = before.kind == typed.HASH and typed.may_lapse(stored)
         if may_have_ended and not self._stores_fields(bucket, entry.digest, before.bottom):
-            # The expiry of its last field has given ``del``.
+            # The expiry of the hash's last field has already caused a ``del`` event.
             return None
         announce = partial(self._announce_once, bucket.name, key, "expired", before.expires_at_ms)
         event = event_id(bucket.name, key, "expired", before.expires_at_ms)
         ending = Ending(bucket, key, None, event, before.expires_at_ms, versions.stamp_max(stored), announce)
-        return partial(self._on_expiry, ending, following)
+        return partial(self._on_expiry, ending, replacement)
 
     def _before_end_of_field(
-        self, bucket: Bucket, key: bytes, entry: Entry, following: bytes
+        self, bucket: Bucket, key: bytes, entry: Entry, replacement: bytes
     ) -> Callable[[], None] | None:
-        place, stored, now_ms = (
+        """Like ``_before_end``, for an element: announces ``hexpired``, and ``del`` for the last field."""
+        head_digest, stored, now_ms = (
             digest_in_bucket(bucket, key),
             entry.value or b"",
             self._store.clock.wall_ms(),
         )
-        owner = typed.look(self._store.sets([place])[0] or b"", bucket.floor, now_ms)
-        before, now = (typed.look(stored, owner.bottom, at_ms, True) for at_ms in (0, now_ms))
-        if owner.kind != typed.HASH or has_value(now) or not has_value(before):
+        head = typed.look(self._store.sets([head_digest])[0] or b"", bucket.floor, now_ms)
+        before, now = (typed.look(stored, head.bottom, at_ms, True) for at_ms in (0, now_ms))
+        if head.kind != typed.HASH or has_value(now) or not has_value(before):
             return None
 
         def announce(is_empty: bool) -> None:
             self._announce_once(bucket.name, key, "hexpired", before.expires_at_ms)
-            if is_empty and not self._stores_fields(bucket, place, owner.bottom):
+            if is_empty and not self._stores_fields(bucket, head_digest, head.bottom):
                 self._announce_once(bucket.name, key, "del", before.expires_at_ms)
 
         def after_write() -> None:
-            # One write may end several fields. Only the last one is announced, so that ``del`` comes once.
-            if self._last_fields.get(place) == own:
-                del self._last_fields[place]
+            # One write may expire several fields. Only the last one is announced, so that ``del`` comes once.
+            if self._last_fields.get(head_digest) == this_field:
+                del self._last_fields[head_digest]
                 field = entry.name[key_bytes(entry.name) + 1 :]
-                # Later writes may end the other fields before this one is announced.
-                then = partial(announce, not self._stores_fields(bucket, place, owner.bottom))
-                event, stamp = event_id(bucket.name, key, "hexpired", own[0]), versions.stamp_max(stored)
-                self._on_expiry(Ending(bucket, key, field, event, own[0], stamp, then), following)
+                # Check for remaining fields now, because later writes may expire them before this one is
+                # announced.
+                on_confirmed = partial(announce, not self._stores_fields(bucket, head_digest, head.bottom))
+                event, stamp = (
+                    event_id(bucket.name, key, "hexpired", this_field[0]),
+                    versions.stamp_max(stored),
+                )
+                self._on_expiry(
+                    Ending(bucket, key, field, event, this_field[0], stamp, on_confirmed), replacement
+                )
 
-        if not self._is_news(bucket, stored, following, before.expires_at_ms):
+        if not self._is_news(bucket, stored, replacement, before.expires_at_ms):
             return None
-        own = before.expires_at_ms, entry.digest
-        self._last_fields[place] = max(own, self._last_fields.get(place, own))
+        this_field = before.expires_at_ms, entry.digest
+        self._last_fields[head_digest] = max(this_field, self._last_fields.get(head_digest, this_field))
         return after_write
 
-    def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, following: bytes) -> None:
+    def _on_eviction(self, bucket: Bucket, key: bytes, stored: bytes, replacement: bytes) -> None:
+        """Announce an eviction if this node coordinates the key. Otherwise wait for a report."""
         stamp, now_ms = versions.stamp_max(stored), self._store.clock.wall_ms()
         announce = partial(self._announce_once, bucket.name, key, "evicted", stamp)
         if self.endings.coordinates(bucket, key) and not self.endings.yields(bucket, key):
             announce()
         else:
-            event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(following)
+            event, newest = event_id(bucket.name, key, "evicted", stamp), versions.stamp_max(replacement)
             self.endings.wait_for(Ending(bucket, key, None, event, now_ms, max(stamp, newest), announce))
 
-    def _on_expiry(self, ending: Ending, following: bytes) -> None:
-        """Announce an expiry. A replaced record cannot wait, because the event of the new write follows."""
-        is_replaced = versions.stamp_max(following) > ending.stamp
+    def _on_expiry(self, ending: Ending, replacement: bytes) -> None:
+        """Announce an expiry at once, after a quorum read, or after waiting for a report.
+
+        The event of a record that a new write has replaced cannot wait, because the event of that write must
+        follow it.
+        """
+        is_replaced = versions.stamp_max(replacement) > ending.stamp
         if ending.bucket.is_exact or self._view().alone:
             ending.announce()
         elif not self.endings.coordinates(ending.bucket, ending.key):
@@ -175,37 +200,44 @@ class KeyEvents:
         elif not is_replaced:
             self.endings.check(ending)
         elif not self.endings.is_per_site(ending.bucket) or self._is_own(
-            following, *self.endings.actors_of_site()
+            replacement, *self.endings.actors_of_site()
         ):
-            # Another site's write may be the last of several renewals that this node has missed.
+            # Do not announce if another site made the write: it may be the last of several TTL extensions
+            # that this node has missed.
             ending.announce()
 
     def _is_own(self, stored: bytes, *others: int) -> bool:
-        """Return True if this node or one of some other actors has made the newest write of a version set."""
-        writer = max(versions.context(stored), key=lambda one: one[1])[0]
+        """Whether the newest write of a version set is by this node or by one of the actors ``others``."""
+        writer = max(versions.context(stored), key=lambda entry: entry[1])[0]
         return any(writer in (actor, versions.ephemeral(actor)) for actor in (self._store.actor, *others))
 
-    def _stores_fields(self, bucket: Bucket, place: bytes, bottom: int) -> bool:
+    def _stores_fields(self, bucket: Bucket, head_digest: bytes, bottom: int) -> bool:
         """Whether a hash has a field that is live, or whose expiry is still to be announced."""
-        (after, last), engine = range_of(place), self._store.engine
+        (after, last), engine = range_of(head_digest), self._store.engine
         while after < last:
             page = engine.scan_packed(after, last, _PAGE_FIELDS, _PAGE_BYTES, (bucket.space,), dead=False)
-            for one in engine.entries(bytes(page.digests)):
-                if has_value(typed.look(one.value or b"", bottom, 0, True)):
+            for entry in engine.entries(bytes(page.digests)):
+                if has_value(typed.look(entry.value or b"", bottom, 0, True)):
                     return True
             after = page.last
         return False
 
-    def _is_news(self, bucket: Bucket, stored: bytes, following: bytes, expiry_ms: int) -> bool:
-        """Whether a record has really lasted until its expiry, and no other node has announced that."""
-        is_earlier = versions.stamp_max(stored) < versions.stamp_max(following) < stamp_at(max(expiry_ms, 0))
-        # An update of this node is backdated. Any other such write has come before the expiry.
-        if is_earlier and not self._is_own(following):
+    def _is_news(self, bucket: Bucket, stored: bytes, replacement: bytes, expiry_ms: int) -> bool:
+        """Whether a record really lasted until its expiry, and no other node has announced that before.
+
+        Other replicas are assumed to have announced the expiries from before this node's start.
+        """
+        is_earlier = (
+            versions.stamp_max(stored) < versions.stamp_max(replacement) < stamp_at(max(expiry_ms, 0))
+        )
+        # The replacement has a timestamp before the expiry. If it is this node's own update, it was only
+        # backdated. Any other write did replace the record before it expired.
+        if is_earlier and not self._is_own(replacement):
             return False
         is_only_replica = self._view().alone or self._view().targets(bucket.properties.n, bucket.name).n == 1
         return expiry_ms >= (0 if bucket.is_exact or is_only_replica else self._started_ms)
 
     def _announce_once(self, bucket: bytes, key: bytes, event: str, number: int) -> None:
-        """Publish an event unless a node has done so. Repair may bring a record back that has ended here."""
+        """Publish an event unless a node has done so. Repair may bring back a record that expired here."""
         if self.endings.claim(ending := event_id(bucket, key, event, number)):
             self.announce(bucket, key, event, ending)

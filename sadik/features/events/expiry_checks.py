@@ -1,6 +1,8 @@
-"""Asks a read quorum whether records have really expired, before their keyspace events go out.
+"""Asks a read quorum whether records have really expired, before their events are published.
 
-A replica may have missed the write that gave a record a later expiry. Its event would end a live session.
+A replica may have missed the write that extended a record's TTL. Its ``expired`` event would then make an
+application end a live session. ``endings.py`` queues the records to check, and those of one event loop turn
+share their quorum reads.
 """
 
 from __future__ import annotations
@@ -22,14 +24,15 @@ from sadik.node.quorums.options import RequestOptions
 
 _RECORDS_PER_READ: Final = 256
 _READS_MAX: Final = 16
-"""A replica cuts a large answer short, so some records need another read."""
+"""A replica truncates a large reply, so some records need another read."""
 
 
 class ExpiredRecord(NamedTuple):
     """A key, or a field of a hash, that has expired in this node's replica.
 
     Attributes:
-        stamp: A newer write of the record means that it has not lasted until this expiry.
+        stamp: The record's newest timestamp here. A newer write means that it did not last until this expiry.
+        announce: Called if the quorum confirms the expiry.
         on_failure: Called if no quorum has answered.
     """
 
@@ -41,7 +44,7 @@ class ExpiredRecord(NamedTuple):
 
 
 class ExpiryChecks(Feature):
-    """Reads the expired records of one turn together."""
+    """Batches the quorum reads for the expired records of one turn."""
 
     def __init__(self, replication: Replication, deadline_ns: Callable[[], int]) -> None:
         self._replication, self._deadline_ns = replication, deadline_ns
@@ -70,7 +73,7 @@ class ExpiryChecks(Feature):
         copies: RemoteCopies,
         deadline_ns: int,
     ) -> None:
-        """Announce the records that have no value. This runs again after each answer of other replicas."""
+        """Announce the records that have no value. Runs again after each reply from other replicas."""
         if self._is_stopped:
             return
 
@@ -80,9 +83,9 @@ class ExpiryChecks(Feature):
         results: list[bool | None] = [None] * len(records)
         with contextlib.suppress(SadikError):
             with contextlib.closing(self._replication.begin(bucket, options, copies)) as transaction:
-                found = [_is_gone(transaction, record) for record in records]
+                verdicts = [_is_gone(transaction, record) for record in records]
             if not transaction.unasked:
-                results = found
+                results = verdicts
             elif copies.asks < _READS_MAX:
                 copies.asks += 1
                 self._replication.ask(transaction, options, deadline_ns, check_again)
@@ -95,7 +98,7 @@ class ExpiryChecks(Feature):
 
 
 def _is_gone(transaction: Transaction, expired: ExpiredRecord) -> bool | None:
-    """Whether a record has ended; None if that is unknown."""
+    """Whether a record has no value and no newer write; None if that is unknown."""
     try:
         record = transaction.key(expired.key)
         if expired.field is not None:

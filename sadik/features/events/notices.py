@@ -1,11 +1,13 @@
-"""Brings the changes of a bucket to each node whose clients cache its keys.
+"""Invalidations for client-side caches: sends a bucket's changes to nodes whose clients cache it.
 
-Such a node *follows* the bucket at all other nodes. Each replica then sends it a *notice* of each key that it
-stores. So a read that has met a replica before a write is always followed by that replica's notice. No node
-keeps anything for single keys of another node.
+Such a node *follows* the bucket: it subscribes to it at all other nodes with a FOLLOW request. Each replica
+then sends the follower a *notice* (CHANGED) for each key of the bucket that it stores. So if a read saw a
+replica before a write, that replica's notice of the write always comes later. Subscriptions are per bucket,
+so no node keeps state for single keys on behalf of another node. ``api/resp/tracking.py`` turns notices into
+invalidations for clients.
 
-A *gap* says that any key of the bucket may have changed. A flush is a gap. So is a link that comes or goes,
-and a notice that did not fit into its link.
+A *gap* is a notice that any key of the bucket may have changed. A flush causes a gap. So does a connection
+that comes up or breaks, and a notice that could not be sent.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from sadik.node.hooks import Feature
 log = logging.getLogger("sadik.coordinator")
 
 FOLLOW_MS: Final = 1000
-"""The time for an answer to FOLLOW."""
+"""The timeout of a FOLLOW request."""
 
 
 class FollowRequest(Packed, array_like=True, frozen=True):
@@ -44,8 +46,9 @@ class ChangeNotice(Packed, array_like=True, frozen=True):
     """CHANGED: the changed keys of one bucket.
 
     Attributes:
-        keys: The fingerprints of the records that each key has got. They tell one write from another.
-        author: If not 0, the notice only says that this client has written these records.
+        keys: For each key, the fingerprints of its new records. They tell one write from another.
+        is_gap: Any key of the bucket may have changed.
+        author: If not 0, the notice only says that the client with this id has written these records.
     """
 
     bucket: BucketName
@@ -58,14 +61,14 @@ class ChangeNotices(Feature):
     """Sends notices of changed keys to the nodes that follow a bucket, and receives those of others.
 
     Attributes:
-        on_notice: Takes the notices of the buckets that this node follows, its own notices too.
+        on_notice: Called with the notices for the buckets that this node follows, including its own.
     """
 
     def __init__(self, me: NodeId, store: Store, peers: Peers) -> None:
         self.on_notice: Listeners[[ChangeNotice]] = Listeners()
         self._me, self._store, self._peers = me, store, peers
         self._wanted: frozenset[bytes] = frozenset()
-        # For each linked node, the buckets that it is known to report.
+        # For each connected node, the buckets for which it has acknowledged this node's FOLLOW.
         self._confirmed: dict[NodeId, frozenset[bytes]] = {}
         self._followers: dict[bytes, list[NodeId]] = {}
         self._states: dict[bytes, object] = {}
@@ -83,7 +86,7 @@ class ChangeNotices(Feature):
     def stop(self) -> None:
         self._following.stop()
 
-    # The follower.
+    # The follower's side.
 
     def follow(self, buckets: Collection[bytes]) -> None:
         """Follow these buckets from now on, and no others."""
@@ -92,13 +95,13 @@ class ChangeNotices(Feature):
         self._following.refresh()
 
     def is_confirmed(self) -> bool:
-        """Whether no answer to FOLLOW is missing. Each later answer is a gap."""
+        """Whether no FOLLOW request is in flight. A reply that comes later causes a gap."""
         return not self._following.is_calling
 
     def _on_answer(self, node: NodeId, request: FollowRequest, outcome: Exception | None) -> None:
-        asked, before = frozenset(request.buckets), self._confirmed[node]
-        self._confirmed[node] = asked if outcome is None else asked & before
-        self._note_gaps(asked - before)
+        requested, before = frozenset(request.buckets), self._confirmed[node]
+        self._confirmed[node] = requested if outcome is None else requested & before
+        self._note_gaps(requested - before)
 
     def _note_gaps(self, buckets: Collection[bytes]) -> None:
         for bucket in sorted(buckets):
@@ -121,38 +124,41 @@ class ChangeNotices(Feature):
         self._note_gaps(self._wanted)
 
     def on_tick(self, now_ns: int) -> None:
-        """Send a gap for the notices that have failed."""
+        """Send a gap to each follower to which a notice could not be sent."""
         gaps, self._gaps = self._gaps, set()
         for node, bucket in sorted(gaps):
             if node in self._followers.get(bucket, ()):
                 self._send(node, ChangeNotice(bucket, {}, is_gap=True))
 
-    # The replica.
+    # The replica's side.
 
     def _on_follow(self, node: NodeId, request: FollowRequest) -> None:
         self._set_follower(node, set(request.buckets))
 
     def _set_follower(self, node: NodeId, buckets: Collection[bytes]) -> None:
-        others = {name: [one for one in nodes if one != node] for name, nodes in self._followers.items()}
+        followers = {
+            name: [follower for follower in nodes if follower != node]
+            for name, nodes in self._followers.items()
+        }
         for name in buckets:
-            others.setdefault(name, []).append(node)
-        self._followers = {name: nodes for name, nodes in others.items() if nodes}
+            followers.setdefault(name, []).append(node)
+        self._followers = {name: nodes for name, nodes in followers.items() if nodes}
         self._states = {name: self._state_of(name) for name in self._followers}
         self._store.changes.listen_to_buckets(dict.fromkeys(self._followers, self.report))
 
     def _state_of(self, name: bytes) -> object:
-        """The facts of a bucket that change the results of reads without a write."""
+        """Return the bucket metadata whose change alters the results of reads without any write."""
         bucket = self._store.buckets.get(name)
         return bucket.floor, bucket.life, bucket.generation, bucket.is_exact, bucket.properties.resolver
 
     def on_bucket(self, name: bytes) -> None:
-        """A fact of a bucket has changed."""
+        """Send a gap if a change of a bucket's metadata, such as a flush, affects reads."""
         if name in self._states and self._states[name] != (state := self._state_of(name)):
             self._states[name] = state
             self._send_all(ChangeNotice(name, {}, is_gap=True))
 
     def report(self, bucket: bytes, items: Sequence[Item], author: int = 0) -> None:
-        """Tell the followers of a bucket of some records."""
+        """Notify the followers of a bucket that some records were stored."""
         keys: dict[bytes, list[int]] = {}
         start = len(bucket) + 3
         for digest, name, stored in items:

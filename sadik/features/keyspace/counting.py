@@ -1,9 +1,13 @@
-"""Counts the keys of a bucket so that every partition has the same weight.
+"""Counts the keys of a bucket across the cluster, so that each partition counts exactly once.
 
-An engine knows only its total for a bucket. The sum of some nodes' totals includes each partition once for
-each of its replicas among them. If that number is the same for all partitions, as in a healthy cluster, a
-division gives the count. Otherwise the underrepresented partitions are listed, and make up the difference.
-Nothing is extrapolated, because sites and hash tags spread keys unevenly.
+An engine knows only its total for a bucket, which each node reports in reply to COUNT. The sum of these
+totals includes each partition once per reporting replica, and that number is the partition's *weight*. If all
+partitions have the same weight, as in a healthy cluster, dividing by it gives the count. Otherwise the keys
+of the partitions with a lower weight are listed, to make up the difference. If one node holds all partitions,
+its total is used directly.
+
+Nothing is extrapolated, because sites and hash tags spread keys unevenly. ``requests.py`` exposes the counter
+to commands.
 """
 
 from __future__ import annotations
@@ -59,24 +63,28 @@ class KeyCounter:
                 return self.keys_here(bucket)
             order = self._buckets.key_order(bucket)
             count = await self._count(bucket, self._view())
-            # A conversion moves keys between partitions.
+            # Count again if a conversion has moved keys between partitions meanwhile.
             if order == self._buckets.key_order(bucket):
                 return count
 
     def keys_here(self, bucket: bytes) -> int:
         """Return the number of a bucket's keys that this node stores."""
-        found = self._buckets.get(bucket)
-        return self._store.engine.count(found.space) if found.stored else 0
+        state = self._buckets.get(bucket)
+        return self._store.engine.count(state.space) if state.stored else 0
 
     async def _count(self, name: bytes, view: View) -> int:
         bucket = self._buckets.get(name)
         targets, used = view.targets(bucket.properties.n, name), partitions_of_bucket(bucket, view)
-        held = np.bincount(targets.primaries[used].ravel()).tolist()
-        live = {view.nodes[number]: number for number, count in enumerate(held) if count and view.up[number]}
+        partition_counts = np.bincount(targets.primaries[used].ravel()).tolist()
+        live = {
+            view.nodes[number]: number
+            for number, count in enumerate(partition_counts)
+            if count and view.up[number]
+        }
         replies = replies_in(await self._endpoint.ask_all(live, CountRequest(name)))
         totals = {live[node]: reply.keys for node, reply in replies.items() if reply.is_complete}
-        if whole := [keys for number, keys in totals.items() if held[number] == used.sum()]:
-            return max(whole)
+        if full_totals := [keys for number, keys in totals.items() if partition_counts[number] == used.sum()]:
+            return max(full_totals)
         if (lost := used & (targets.primaries_among([live[node] for node in replies]) == 0)).any():
             raise Unavailable(f"no replica of partition {lost.argmax()} can be reached; nothing was read")
         usable = [number for number in totals if not self._has_other_keys(view, targets, number)]

@@ -1,4 +1,11 @@
-"""Lists strongly consistent buckets: a partition's leader lists it, and a majority confirms the list."""
+"""Key listing for strongly consistent buckets.
+
+The leader of each partition lists its keys, and then has a majority confirm that it is still the leader. This
+extends the core's ``BucketLister`` (``node/keyspace``), which lists eventually consistent buckets.
+
+A partition's route is a ``Term`` if this node leads it, the id of another node to ask, or None if it has no
+leader.
+"""
 
 from __future__ import annotations
 
@@ -41,45 +48,54 @@ class ExactLister(BucketLister):
         self._exact = exact.buckets
 
     def _listers(self, view: View, bucket: bytes) -> Numbers:
+        """Return the number of the node that lists each partition, or ``NOBODY``."""
         if bucket not in self._exact:
             return super()._listers(view, bucket)
         # A leader has all acknowledged writes.
-        known: dict[PartitionRoute, int] = {None: NOBODY} | {
+        node_numbers: dict[PartitionRoute, int] = {None: NOBODY} | {
             node: number for number, node in enumerate(view.nodes)
         }
-        places = self._exact[bucket].places()
-        return np.array([known.get(place, view.me % (NOBODY + 1)) for place in places], np.uint16)
+        routes = self._exact[bucket].places()
+        return np.array([node_numbers.get(route, view.me % (NOBODY + 1)) for route in routes], np.uint16)
 
     async def _list_local(self, request: ScanRequest) -> NodeList:
         """List the confirmed keys of some partitions. A follower passes the request on to its leader."""
         if (exact := self._exact.get(request.bucket)) is None:
             return await super()._list_local(request)
-        hard_state, places = exact.hard_state, exact.places(is_passed=True)
+        hard_state, routes = exact.hard_state, exact.places(is_passed=True)
         first = (int.from_bytes(request.after, "big") + 1) >> (128 - hard_state.partition_bits)
-        shares: dict[NodeId | None, list[int]] = {}
+        by_node: dict[NodeId | None, list[int]] = {}
         terms: dict[Term, None] = {}
-        for one in unpack(request.partitions, 2) or range(first, hard_state.partition_of(request.stop) + 1):
-            if one >= len(places):
-                raise ProtocolError(f"partitions must be below {len(places)}")
-            if (place := places[one]) is None:
-                raise Unavailable(f"partition {one} of the exact bucket has no owner now; nothing was read")
-            if isinstance(place, Term):
-                terms[place] = None
-            shares.setdefault(None if isinstance(place, Term) else place, []).append(one)
+        for partition in unpack(request.partitions, 2) or range(
+            first, hard_state.partition_of(request.stop) + 1
+        ):
+            if partition >= len(routes):
+                raise ProtocolError(f"partitions must be below {len(routes)}")
+            if (route := routes[partition]) is None:
+                raise Unavailable(
+                    f"partition {partition} of the exact bucket has no owner now; nothing was read"
+                )
+            if isinstance(route, Term):
+                terms[route] = None
+            by_node.setdefault(None if isinstance(route, Term) else route, []).append(partition)
         found: Found = {}
         ends: list[bytes] = []
-        for node, partitions in shares.items():
+        for node, partitions in by_node.items():
             part = msgspec.structs.replace(request, partitions=pack(partitions, 2))
             keys, end, gaps = await (super()._list_local(part) if node is None else self._ask(node, part))
-            # A salvaged partition has no better copy.
-            if gaps and not (gaps == ListingGaps.DAMAGED and all(one.is_salvaged for one in terms)):
+            # A salvaged partition has no better copy, so its unreadable records are accepted as lost.
+            if gaps and not (gaps == ListingGaps.DAMAGED and all(term.is_salvaged for term in terms)):
                 raise Unavailable("the owner of an exact partition cannot read a record; nothing was read")
             found |= keys
             ends += [end] if end else []
         deadline_ns = self._batches.deadline_ns()
         try:
-            await asyncio.gather(*(result_of(partial(one.confirm, deadline_ns=deadline_ns)) for one in terms))
+            await asyncio.gather(
+                *(result_of(partial(term.confirm, deadline_ns=deadline_ns)) for term in terms)
+            )
         except Unavailable as error:
             raise outcome_of(error, wrote=False) from None
         last = min(ends, default=request.stop)
-        return NodeList({one: found[one] for one in sorted(found) if one <= last}, last if ends else b"")
+        return NodeList(
+            {digest: found[digest] for digest in sorted(found) if digest <= last}, last if ends else b""
+        )

@@ -1,8 +1,22 @@
-"""Flushes of eventually consistent buckets (decision 4).
+"""The flush protocol (FLUSHDB) for eventually consistent buckets (decision 4).
 
-A flush is one timestamp, the *floor*, which hides every value at or below it. A node that writes above the
-floor before it knows the floor builds on flushed data. So a flush takes four rounds: all nodes hold back
-their clients' writes, report their timestamps, store the floor, and resume.
+A flush deletes no records one by one. It sets the bucket's *flush timestamp* (``Bucket.floor``), which hides
+every value at or below it. A node that writes above the flush timestamp before it has learned of it would
+build on flushed data. So the flushing node runs four rounds of ``TruncateRequest`` (``messages.py``) with all
+reachable nodes:
+
+1. Hold: each node pauses its clients' writes to the bucket, and waits for those in flight. The pause is a
+   lease, which expires if the flushing node fails.
+
+2. Query: each node reports the highest timestamp that it may have in the bucket. The flushing node picks a
+   flush timestamp above all of them.
+
+3. Apply: each node durably stores the flush timestamp. The flushing node does so last.
+
+4. Release: each node resumes writes.
+
+A flush needs a majority of the primaries of every partition. A node that is reachable only through another
+node gets its requests relayed.
 """
 
 from __future__ import annotations
@@ -54,7 +68,7 @@ class BucketFlusher:
         self._sync = sync
         self._pauses = pauses
         self._count = 0
-        # A hold waits for the requests in flight, and may be relayed.
+        # Allow four round trips, because a hold waits for the requests in flight, and may be relayed.
         self._endpoint = Endpoint(
             peers,
             Kind.TRUNCATE,
@@ -88,7 +102,7 @@ class BucketFlusher:
         they serve again.
 
         Raises:
-            ClockError: No timestamp can be minted above all stored ones, because a wall clock went back.
+            ClockError: No timestamp can be issued above all stored ones, because a wall clock went back.
             Unavailable: Nothing was done, because there is no quorum, a live node did not answer, or its
                 clock is too far behind. Or the outcome is unknown, because a node did not confirm.
         """
@@ -110,10 +124,11 @@ class BucketFlusher:
                     and (failed := outcomes.keys() - {*held})
                     and failed <= self._members.absent()
                 ):
-                    # These nodes have lost their links meanwhile, so the next attempt does without them.
+                    # These nodes have disconnected meanwhile, so the next attempt leaves them out.
                     continue
                 all_replies(outcomes, _no_answer)
-                # After a slow answer, the first holds might expire before the floor arrives.
+                # After a slow reply, the first holds might expire before the flush timestamp arrives. So
+                # repeat the round in that case.
                 if self._store.clock.monotonic_ns() - began_ns < self._pauses.lease_ms * 1_000_000 // 2:
                     break
             self.check_quorum(name)
@@ -122,7 +137,8 @@ class BucketFlusher:
             with self._pauses.writing([name]):
                 await self.flush_paused(name)
         except SadikError:
-            # The client does not wait a second time for a node that hangs.
+            # Release without waiting for replies, so that the client does not wait twice for a node that
+            # hangs.
             self._pauses.release_here(name, release.holder)
             for node in sorted({*held} - {self._me}):
                 self._endpoint.begin(node, release, lambda outcome: None)
@@ -130,40 +146,50 @@ class BucketFlusher:
         await self._ask([self._me, *self._members.linked()], release)
 
     async def flush_paused(self, name: bytes) -> None:
-        """Flush a bucket whose quorum and writes the caller has taken care of. Raises like ``flush``."""
+        """Run the query and apply rounds of a flush. Raises like ``flush``.
+
+        The caller has checked the quorum and paused writes.
+        """
         store, others = self._store, self._members.linked()
         asked_ns = store.clock.monotonic_ns()
         replies = all_replies(await self._ask(others, TruncateRequest(name)), _no_answer)
-        own = TruncateReply(await self._highest_stamp(name), store.hybrid.limit())
-        # The timestamps of a clock that was too far ahead raise the floor, but not this node's clock.
-        stamps = [(reply.stamp, reply.limit or STAMP_MAX) for reply in (own, *replies.values())]
-        floor = store.stamp_above(max((stamp for stamp, limit in stamps if stamp <= limit), default=0))
+        local_reply = TruncateReply(await self._highest_stamp(name), store.hybrid.limit())
+        # Timestamps from a clock that was too far ahead must not advance this node's clock. They are left out
+        # here, and raise the flush timestamp further down.
+        reported = [(reply.stamp, reply.limit or STAMP_MAX) for reply in (local_reply, *replies.values())]
+        flushed_at = store.stamp_above(max((stamp for stamp, limit in reported if stamp <= limit), default=0))
         elapsed = stamp_at((store.clock.monotonic_ns() - asked_ns) // 1_000_000 + 1)
         for node, reply in replies.items():
-            # The node could not write until its clock has reached the floor.
-            if reply.limit and floor > reply.limit + elapsed:
+            # That node could not write until its clock has reached the flush timestamp.
+            if reply.limit and flushed_at > reply.limit + elapsed:
                 raise Unavailable(
                     f"the clocks of node {self._me} and node {node} are too far apart; {NOTHING_DONE}"
                 )
-        floor = max(floor, *(stamp + 1 for stamp, _ in stamps))
+        flushed_at = max(flushed_at, *(stamp + 1 for stamp, _ in reported))
         if others:
-            await self._order_flush(sorted({*others, *self._members.linked()}), TruncateRequest(name, floor))
+            await self._order_flush(
+                sorted({*others, *self._members.linked()}), TruncateRequest(name, flushed_at)
+            )
         else:
-            store.ticket_last = self._buckets.truncate(name, floor)
+            store.ticket_last = self._buckets.truncate(name, flushed_at)
             await self._sync.durable(store.ticket_last)
 
-    async def _order_flush(self, others: list[NodeId], order: TruncateRequest) -> None:
-        outcomes = await self._ask(others, order)
-        # This node comes last. If it were cut off with the only copy of the floor, its return would remove
-        # what the others have acknowledged meanwhile.
+    async def _order_flush(self, others: list[NodeId], request: TruncateRequest) -> None:
+        """Run the apply round: have the other nodes and then this one store the flush timestamp."""
+        outcomes = await self._ask(others, request)
+        # This node comes last. If it were cut off with the only copy of the flush timestamp, its return would
+        # hide the writes that the others have acknowledged meanwhile.
         if replies_in(outcomes):
-            outcomes |= await self._endpoint.ask_all([self._me], order)
+            outcomes |= await self._endpoint.ask_all([self._me], request)
         all_replies(outcomes, _unconfirmed)
 
     async def _ask(
         self, nodes: Collection[NodeId], request: TruncateRequest
     ) -> dict[NodeId, TruncateReply | SadikError]:
-        """Ask some nodes, and through them any other node that they reach, which could get a quorum."""
+        """Ask some nodes, and relay through them to nodes that only they reach.
+
+        Those nodes must take part, because they could still get a write quorum.
+        """
         outcomes = await self._endpoint.ask_all(nodes, request)
         for relay, reply in replies_in(outcomes).items():
             for node in sorted({*reply.linked} - {*outcomes, self._me}):
@@ -175,8 +201,9 @@ class BucketFlusher:
         """An upper bound of the timestamps that this node has in a bucket."""
         store = self._store
         if store.stamp_above(0) <= store.bound.at_start:
-            # An earlier run may have minted higher stamps, right after a restart or if the wall clock went
-            # back. The stored stamps tell. A jump ahead would drive the stamps away from the wall clock.
+            # An earlier run of this node may have issued higher timestamps, if it has just restarted or the
+            # wall clock went back. So scan the stored timestamps. Jumping ahead to the bound instead would
+            # drive the hybrid clock away from the wall clock.
             greatest = 0
             for stamp in highest_stamps(store.engine, self._buckets.get(name)):
                 greatest = max(greatest, stamp)
@@ -185,6 +212,7 @@ class BucketFlusher:
         return max(store.hybrid.last, self._buckets.get(name).newest)
 
     async def _answer(self, sender: NodeId, request: TruncateRequest) -> TruncateReply:
+        """Handle one round of a flush: relay, hold, release, query or apply."""
         if request.relay_to:
             return await self._endpoint.call(request.relay_to, replace(request, relay_to=None))
         store, name, stamp = self._store, request.bucket, request.stamp
@@ -195,11 +223,11 @@ class BucketFlusher:
         elif not stamp:
             stamp = await self._highest_stamp(name)
         else:
-            # Later writes of this node must have higher stamps, or the flush would hide them. A stamp beyond
-            # the clock's limit holds for this bucket alone.
+            # Later writes of this node must have higher timestamps, or the flush would hide them. A timestamp
+            # beyond the clock's limit does not advance the clock, and applies to this bucket alone.
             if stamp <= store.hybrid.limit():
                 store.hybrid.observe(stamp)
-            # Gossip may have brought the floor already, without waiting for the disk.
+            # Gossip may have brought the flush timestamp already, without waiting for fsync.
             buckets = self._buckets
             store.ticket_last = buckets.raise_floor(name, stamp) or buckets.store(buckets.get(name))
             await self._sync.durable(store.ticket_last)

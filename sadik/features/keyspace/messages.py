@@ -1,4 +1,4 @@
-"""Messages about whole buckets and about all replicas of a key, and the results for clients.
+"""The messages for counting, flushing and explaining, and the results of an explain request.
 
 The messages are MessagePack arrays.
 """
@@ -36,7 +36,7 @@ class ExplainRequest(Packed, array_like=True, frozen=True):
 class ExplainReply(Packed, array_like=True, frozen=True):
     """A node's record of a key.
 
-    ``state`` is stored, absent, error or hinted. ``holds`` and ``exact`` are those of ``ReplicaView``.
+    ``state`` is stored, absent, error or hinted. The other fields are those of ``ReplicaView``.
     """
 
     state: str
@@ -50,14 +50,15 @@ class ExplainReply(Packed, array_like=True, frozen=True):
 class TruncateRequest(Packed, array_like=True, frozen=True):
     """One round of a flush (``flushing.py``).
 
-    With a ``stamp``, the node hides all values up to it. With a ``holder``, the node begins or ends a hold of
-    its clients' writes. With neither, it reports its highest timestamp.
+    With a ``stamp``, the node stores it as the flush timestamp, which hides all values up to it. With a
+    ``holder``, the node pauses or resumes its clients' writes. With neither, it reports its highest
+    timestamp.
 
     Attributes:
         unused: Empty.
         holder: Identifies the flush. Version 0.4.0 ignores this field and the following ones.
-        holds: The hold begins.
-        relay_to: The receiver passes the request on to this node.
+        holds: True pauses writes, and False resumes them.
+        relay_to: The receiver forwards the request to this node.
     """
 
     bucket: bytes
@@ -69,11 +70,13 @@ class TruncateRequest(Packed, array_like=True, frozen=True):
 
 
 class TruncateReply(Packed, array_like=True, frozen=True):
-    """The greatest stamp that this node may hold in the bucket, or the stamp that was applied.
+    """The reply to one round of a flush.
 
     Attributes:
-        limit: The greatest stamp that the node would take now; 0 from a node that does not say.
-        linked: The nodes that it reaches.
+        stamp: The highest timestamp that the node may hold in the bucket, or the flush timestamp that it has
+            applied.
+        limit: The highest timestamp that the node's clock would accept now; 0 if the node does not report it.
+        linked: The nodes that the node is connected to.
     """
 
     stamp: Unsigned
@@ -82,13 +85,17 @@ class TruncateReply(Packed, array_like=True, frozen=True):
 
 
 class ReplicaView(NamedTuple):
-    """One replica's state of a key, for explain."""
+    """One replica's state of a key, in the result of an explain request.
+
+    ``entries`` is the vector clock of its version set, as pairs of actor and timestamp.
+    """
 
     node: str
     role: str
     """``primary``, ``fallback``, ``next`` or ``former``.
 
-    A next replica gets writes, and no reads yet. A former replica is still a voter of an exact partition.
+    A next replica is a new one during rebalancing: it gets writes, but no reads yet. A former replica is
+    still a voter of a strongly consistent partition.
     """
     up: bool
     state: str
@@ -99,7 +106,7 @@ class ReplicaView(NamedTuple):
     holds: str = ""
     """``string``, ``counter``, ``set``, ``hash`` or ``zset``; empty where there is no value."""
     exact: ReplicaState | None = None
-    """None in a plain bucket, and if the replica does not answer."""
+    """None in an eventually consistent bucket, and if the replica does not answer."""
 
 
 class KeyExplanation(NamedTuple):

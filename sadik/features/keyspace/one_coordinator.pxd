@@ -3,5 +3,5 @@ cimport cython
 from sadik.kernels.native cimport digest
 from sadik.node.buckets.facts cimport Bucket
 
-@cython.locals(first=int, partition=int, place=bytes)
+@cython.locals(first=int, partition=int, key_digest=bytes)
 cdef bint _share_partition(Bucket bucket, keys, int bits) except -1

@@ -1,9 +1,9 @@
-"""Gives a bucket ``updates=one`` before its first transaction on keys of several partitions.
+"""Sets a bucket to ``updates=one`` before its first transaction on keys of several partitions.
 
-Such a transaction is isolated only if no other node coordinates updates of its keys. While each node holds
-all keys, one node can coordinate them all (``coordinator/routing.py``), and takes them over like any other
-key (``node/takeover``). In a larger cluster the property changes no route, and marks the bucket as one that
-needs ``together``.
+Such a transaction is isolated only if no other node coordinates updates of its keys. With ``updates=one``, a
+single node coordinates all updates of the bucket (``coordinator/routing.py``), and fails over like any other
+coordinator (``node/takeover``). That works only while each node holds all keys. In a larger cluster the
+property changes no route, and only marks the bucket as one that needs ``together`` (``scattering.py``).
 
 This module is compiled (``one_coordinator.pxd``).
 """
@@ -37,21 +37,21 @@ class OneCoordinator:
         self._unable_until_ns = 0
 
     def is_needed(self, bucket: Bucket, keys: Sequence[bytes]) -> bool:
-        """Return True if a transaction on some keys must come after ``switch``."""
+        """Whether ``switch`` must be called before a transaction on these keys."""
         if not bucket.is_undecided or _share_partition(bucket, keys, self._members.view.partition_bits):
             return False
         return not bucket.stops_writes and self._now_ns() >= self._unable_until_ns
 
     def switch(self, name: bytes) -> None:
-        """Give a bucket the property, unless it has a value of ``updates`` by now.
+        """Set ``updates=one``, unless the bucket's ``updates`` property has been set meanwhile.
 
         Raises:
-            LimitReached: The bucket does not exist, and no more can be made.
+            LimitReached: The bucket does not exist, and no more buckets can be created.
         """
         try:
             bucket = self._buckets.for_write(name)
             if bucket.is_undecided and not bucket.stops_writes:
-                # The least stamp, so that this change never undoes one of an operator.
+                # The change gets the lowest possible timestamp, so that it never undoes an operator's change.
                 properties = msgspec.structs.replace(bucket.properties, updates="one")
                 self._buckets.set_properties(name, properties, named=["updates"])
                 log.info("bucket %s has transactions on several partitions: updates=one", repr(name)[1:])
@@ -63,8 +63,8 @@ class OneCoordinator:
 def _share_partition(bucket: Bucket, keys: Sequence[bytes], bits: int) -> bool:
     first = -1
     for key in keys:
-        place = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
-        partition = (place[0] << 8 | place[1]) >> (16 - bits)
+        key_digest = digest.name_digest(digest.address_name(bucket.name, key), bucket.rule, bucket.hasher)
+        partition = (key_digest[0] << 8 | key_digest[1]) >> (16 - bits)
         if first not in (-1, partition):
             return False
         first = partition

@@ -1,4 +1,8 @@
-"""Requests on a whole bucket, or on every replica of a key: count, draw and explain."""
+"""Requests that span nodes: counting a bucket, picking a random key, and explaining a key.
+
+Command handlers call ``BucketRequests``, which delegates to ``counting.py`` and ``sampling.py``. Explaining
+is a diagnostic: it asks every node that may hold a key for its version set, and returns them side by side.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ NOTHING_DONE: Final = "nothing was done"
 
 
 class BucketRequests:
-    """Counts and explains buckets across all nodes, and answers such requests of other nodes.
+    """Sends count and explain requests to other nodes, and answers theirs.
 
     Attributes:
         count, keys_here: The methods of ``KeyCounter``.
@@ -80,40 +84,44 @@ class BucketRequests:
         )
 
     async def explain(self, bucket: bytes, key: bytes) -> KeyExplanation:
-        """The nodes that hold a key, each with the versions it has."""
+        """Return the nodes that may hold a key, each with its role and the versions that it has."""
         view = self._batches.view
-        found = self._buckets.get(bucket)
-        named = HashedKey.of(found, key)
-        targets = view.targets(found.properties.n, bucket)
-        partition = view.partition_of(named.digest)
-        copies = found.properties.n
+        bucket_state = self._buckets.get(bucket)
+        hashed_key = HashedKey.of(bucket_state, key)
+        targets = view.targets(bucket_state.properties.n, bucket)
+        partition = view.partition_of(hashed_key.digest)
+        copies = bucket_state.properties.n
         roles = dict.fromkeys(view.preference(partition, targets.n, copies), "primary")
         for node in view.owners(partition, copies, bucket):
             roles.setdefault(node, "next")
         if (exact := self._exact.get(bucket)) is not None:
-            # The usual owner comes first.
+            # The preferred leader comes first.
             roles = {
                 node: "primary" for node in exact.wanted[partition] if roles.get(node) == "primary"
             } | roles
         else:
-            # The next two fallbacks are asked, too, and all fallbacks in use.
-            asked = [selection.reachable(one)[partition].tolist() for one in (targets, targets.also) if one]
-            fallbacks = [view.nodes[number] for number in chain(*asked) if number != NOBODY]
+            # Also ask the next two fallbacks of the preference list, and all fallbacks that are in use.
+            reachable = [
+                selection.reachable(placement)[partition].tolist()
+                for placement in (targets, targets.also)
+                if placement
+            ]
+            fallbacks = [view.nodes[number] for number in chain(*reachable) if number != NOBODY]
             for node in (*view.preference(partition, targets.n + 2, copies), *fallbacks):
                 roles.setdefault(node, "fallback")
-        quorum_sizes = quorum_sizes_of(found.properties, RequestOptions(), targets.n)
+        quorum_sizes = quorum_sizes_of(bucket_state.properties, RequestOptions(), targets.n)
         request = ExplainRequest(bucket, key)
         replicas = await self._replicas(roles, request)
         ownership = None
-        if found.is_exact:
+        if bucket_state.is_exact:
             former = [node for node in nodes_of(_ownership(replicas).voters) if node not in roles]
             replicas += await self._replicas(dict.fromkeys(former, "former"), request)
             ownership = _ownership(replicas)
         return KeyExplanation(
             bucket=bucket,
             key=key,
-            digest=named.digest.hex(),
-            token=int.from_bytes(named.digest[:8], "big"),
+            digest=hashed_key.digest.hex(),
+            token=int.from_bytes(hashed_key.digest[:8], "big"),
             partition=partition,
             n=targets.n,
             r=name_of(quorum_sizes.r),
@@ -123,28 +131,28 @@ class BucketRequests:
         )
 
     async def _replicas(self, roles: dict[NodeId, str], request: ExplainRequest) -> list[ReplicaView]:
-        """What each of some nodes has of a key. A node that does not answer counts as down."""
+        """Ask each node in ``roles`` for its state of a key. One that does not answer counts as down."""
         down = self._batches.view.down
         replies = replies_in(
-            await self._explanations.ask_all([one for one in roles if one not in down], request)
+            await self._explanations.ask_all([node for node in roles if node not in down], request)
         )
-        found = []
+        views = []
         for node, role in roles.items():
-            one = replies.get(node, ExplainReply("unknown", [], 0, 0))
-            found.append(
+            reply = replies.get(node, ExplainReply("unknown", [], 0, 0))
+            views.append(
                 ReplicaView(
                     node,
                     role,
                     node in replies,
-                    one.state,
-                    one.entries,
-                    one.siblings,
-                    one.size,
-                    one.holds,
-                    one.exact,
+                    reply.state,
+                    reply.entries,
+                    reply.siblings,
+                    reply.size,
+                    reply.holds,
+                    reply.exact,
                 )
             )
-        return found
+        return views
 
     def _explain_here(self, sender: NodeId, request: ExplainRequest) -> ExplainReply:
         reply = self._explain_record(request)
@@ -161,15 +169,16 @@ class BucketRequests:
         if record.stored:
             count = int(record.exists) if record.kind else len(record.siblings())
             return ExplainReply("stored", record.context(), count, len(record.stored), _type_name(record))
-        (kept,) = self._hints.sets_for([record.digest])
-        if kept:
-            siblings = versions.siblings(kept, record.floor, self._store.clock.wall_ms())
-            return ExplainReply("hinted", versions.context(kept), len(siblings), len(kept))
+        (hinted,) = self._hints.sets_for([record.digest])
+        if hinted:
+            siblings = versions.siblings(hinted, record.floor, self._store.clock.wall_ms())
+            return ExplainReply("hinted", versions.context(hinted), len(siblings), len(hinted))
         return ExplainReply("absent", [], 0, 0)
 
 
 def _ownership(replicas: list[ReplicaView]) -> PartitionOwnership:
-    return ownership_of({one.node: one.exact for one in replicas if one.exact is not None})
+    """Derive a strongly consistent partition's leader and voters from its replicas' states."""
+    return ownership_of({replica.node: replica.exact for replica in replicas if replica.exact is not None})
 
 
 def _type_name(record: Record) -> str:

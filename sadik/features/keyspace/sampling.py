@@ -1,8 +1,9 @@
-"""Draws a random key of a bucket.
+"""Picks a random key of a bucket, for RANDOMKEY.
 
-A draw chooses among the few keys that follow a random position. Tags, slots and ``together`` crowd keys into
-narrow ranges of positions, and a draw from all positions finds only the first keys of such a range. So a
-further draw looks into the range of the key that was found.
+A draw lists the few keys that follow a random position in digest order, and chooses one of them. Hash tags,
+slots and ``together`` crowd keys into narrow ranges that share a digest prefix, and a draw over all positions
+would find only the first keys of such a range. So a further draw is made within the range of the key that was
+found.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from sadik.node.data.items import digest_in_bucket
 from sadik.node.keyspace.listing import POSITION_BITS, BucketLister, position_of
 
 _CHOICES: Final = 8
-"""The number of keys in one draw. With only one, a key right behind another would seldom be drawn."""
+"""The number of keys per draw. With only one, a key right after another would seldom be drawn."""
 _TAG_BITS: Final = 16
-"""The first bits of a digest, which keys with one tag share in a bucket with ``tags``."""
+"""The number of leading digest bits that keys with the same hash tag share, with ``tags``."""
 
 
 class KeySampler:
@@ -37,7 +38,7 @@ class KeySampler:
         self._entropy = entropy
 
     async def random_key(self, name: bytes) -> bytes | None:
-        """Some existing key, or None. Raises as ``BucketLister.page``."""
+        """Return a random key, or None if the bucket is empty. Raises as ``BucketLister.page``."""
         bucket = self._buckets.get(name)
         keys = await self._following(bucket, 0, 0)
         for bits in self._shared_bits(bucket):
@@ -50,7 +51,7 @@ class KeySampler:
         return self._choose(keys) if keys else None
 
     def _shared_bits(self, bucket: Bucket) -> list[int]:
-        """The numbers of first bits in which many digests of a bucket may agree, ascending."""
+        """Return the lengths in bits of the prefixes that many digests may share, in ascending order."""
         properties, bits = bucket.properties, self._view().partition_bits
         if properties.together or properties.slots:
             return [bits]
@@ -60,16 +61,18 @@ class KeySampler:
         return keys[random_uint64(self._entropy) % len(keys)]
 
     async def _following(self, bucket: Bucket, prefix: int, bits: int) -> list[bytes]:
-        """Some keys after a random position within a prefix. The scan wraps around at its end."""
+        """Return up to ``_CHOICES`` keys after a random position within a prefix, wrapping around."""
         size = 1 << (POSITION_BITS - bits)
         low, partition_bits = prefix * size, self._view().partition_bits
         start = low + random_uint64(self._entropy) % size
-        only = np.arange(1 << partition_bits) == low >> (POSITION_BITS - partition_bits) if bits else None
+        partitions = (
+            np.arange(1 << partition_bits) == low >> (POSITION_BITS - partition_bits) if bits else None
+        )
         keys: list[bytes] = []
         try:
             for cursor, stop in ((start, low + size), (low, start)):
                 while cursor < stop and len(keys) < _CHOICES:
-                    page = await self._page(bucket.name, cursor, _CHOICES - len(keys), only)
+                    page = await self._page(bucket.name, cursor, _CHOICES - len(keys), partitions)
                     keys += [key for key in page.keys if position_of(digest_in_bucket(bucket, key)) < stop]
                     cursor = page.cursor or stop
         except Unavailable:

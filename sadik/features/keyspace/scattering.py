@@ -1,4 +1,10 @@
-"""Warnings about buckets whose programs need all keys in one place, and the command that cures them."""
+"""Detects buckets whose cross-partition transactions a layout change would break.
+
+Such transactions are isolated only while one node holds all keys of the bucket (``one_coordinator.py``). A
+bucket is *scattered* if that is not so. ``operations/administration.py`` warns about such buckets in a plan,
+and refuses the commit unless it is forced. The fix is to make the bucket a single-partition (``together``)
+bucket.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,7 @@ def together_command(name: bytes) -> str:
 
 
 def at_risk(buckets: BucketRegistry) -> list[Bucket]:
-    """The buckets with transactions on keys of several partitions, by name."""
+    """Return the buckets that have ``updates=one`` for cross-partition transactions, sorted by name."""
     return [buckets.with_one[name] for name in sorted(buckets.with_one)]
 
 
@@ -29,11 +35,11 @@ def is_scattered(bucket: Bucket, layout: Layout) -> bool:
 
 def still_whole(buckets: BucketRegistry, layout: Layout) -> list[Bucket]:
     """The buckets whose transactions work only because each node of a layout holds all of their keys."""
-    return [one for one in at_risk(buckets) if not is_scattered(one, layout)]
+    return [bucket for bucket in at_risk(buckets) if not is_scattered(bucket, layout)]
 
 
 def warning(name: bytes | None) -> str:
-    """A text for people about a bucket that a change of the layout will scatter. None leaves its name out."""
+    """Return the operator's warning for a bucket that will be scattered. None hides its name."""
     subject = "a bucket" if name is None else f"bucket {repr(name)[1:]}"
     return (
         f"{subject} has scripts or transactions on keys of several partitions, which will be "

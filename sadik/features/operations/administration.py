@@ -1,6 +1,10 @@
 """Operator commands: members, layout, hints and repair, through any node of the cluster.
 
-Answers are documents of plain values, as the HTTP API serves them and the command line shows them.
+The HTTP API calls ``Administration``. Each method returns a JSON-compatible document, which the API serves
+and the command line displays.
+
+A layout change takes three calls: ``stage`` collects changes, ``plan`` previews their effect, and ``commit``
+has a majority agree on the new layout, after which rebalancing begins.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ from sadik.node.repair.hints import HintStore
 log = logging.getLogger("sadik.administration")
 
 _LOSSES_SHOWN: Final = 3
-"""The most buckets, and the most links, that the refusal of a stop names."""
+"""The maximum number of buckets, and of broken links, that the refusal of a stop lists."""
 _MAKE_ROOM: Final = "make room or add a node, or commit with --force"
 
 
@@ -51,8 +55,8 @@ class Administration:
 
     Attributes:
         cut_sites: Partitions or heals the sites of a demo.
-        processes: The other processes of this node. Hints, repair and leaving are those of this process
-            alone.
+        processes: The other processes of this node. The methods for hints, repair and leaving affect only
+            this process.
     """
 
     def __init__(
@@ -99,11 +103,11 @@ class Administration:
         return {"members": whole_nodes.members(self.member_entries())}
 
     def member_entries(self) -> list[dict[str, Any]]:
-        """An entry for each process of the cluster. One that is up and passed over has the reason."""
-        reasons, entries = self._passed_over(), [dict(one) for one in self._members.members()]
-        for one in entries:
-            if one["state"] == "alive" and one["node"] in reasons:
-                one["passed_over"] = reasons[one["node"]]
+        """Return an entry per process of the cluster. That of a live, demoted process has the reason."""
+        reasons, entries = self._passed_over(), [dict(member) for member in self._members.members()]
+        for entry in entries:
+            if entry["state"] == "alive" and entry["node"] in reasons:
+                entry["passed_over"] = reasons[entry["node"]]
         return entries
 
     def layout(self) -> dict[str, Any]:
@@ -117,28 +121,30 @@ class Administration:
         return tokens.as_document(layout)
 
     async def plan(self, names_buckets: bool = True) -> dict[str, Any]:
-        """Effects of committing the staged changes now; ``duration_ms`` is a guess.
+        """Return the effects of committing the staged changes now. ``duration_ms`` is an estimate.
 
         Args:
             names_buckets: False for a user who may not read all buckets.
         """
         plan = self._require_replicas(await self._plan(), names_buckets=names_buckets)
-        most = plan.partition_bytes * max(plan.receives.values(), default=0)
+        largest_transfer = plan.partition_bytes * max(plan.receives.values(), default=0)
         buckets = at_risk(self._buckets)
         broken = [
-            one for one in buckets if is_scattered(one, plan.after) and not one.is_exact and plan.changes
+            bucket
+            for bucket in buckets
+            if is_scattered(bucket, plan.after) and not bucket.is_exact and plan.changes
         ]
-        warnings = [f"{one}: {_MAKE_ROOM}" for one in plan.shortages]
-        warnings += [warning(one.name if names_buckets else None) for one in broken]
+        warnings = [f"{shortage}: {_MAKE_ROOM}" for shortage in plan.shortages]
+        warnings += [warning(bucket.name if names_buckets else None) for bucket in broken]
         return {
             **plan.as_document(),
             **({"warnings": warnings} if warnings else {}),
-            "duration_ms": self._overview.takes_ms(most),
+            "duration_ms": self._overview.takes_ms(largest_transfer),
             "under_way": await self._under_way(),
         }
 
     async def _under_way(self) -> str:
-        """Describe the move that blocks the next commit, and why it waits; empty without a move."""
+        """Describe the rebalancing that blocks the next commit, and what it waits for; empty if none."""
         layout = self._members.state.layout
         if layout.is_settled:
             return ""
@@ -148,11 +154,11 @@ class Administration:
     async def stage(self, change: Mapping[str, Any]) -> dict[str, Any]:
         """Stage a change for the next commit.
 
-        It is ``{"action", "node", "capacity"?, "with"?}``, or ``{"action": "placement", "placement"?,
-        "vnodes"?}``.
+        The change is ``{"action", "node", "capacity"?, "with"?}``, or ``{"action": "placement", "placement"?,
+        "vnodes"?}``. Returns the resulting plan.
 
         Raises:
-            InvalidRequest: It is no such change, or does not fit the layout.
+            InvalidRequest: The change is malformed, or does not fit the layout.
             Unavailable: As ``Membership.stage``.
         """
         is_placement = change.get("action") == "placement"
@@ -163,7 +169,7 @@ class Administration:
             self._members.stage(LayoutChange.of_placement(self._placement(change)))
             return await self.plan()
         try:
-            made = msgspec.convert(
+            staged = msgspec.convert(
                 (
                     change.get("action"),
                     change.get("node"),
@@ -176,11 +182,11 @@ class Administration:
             )
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"this is no change of the layout: {error}") from None
-        self._members.stage(msgspec.structs.replace(made, processes=self._processes_coming(made)))
+        self._members.stage(msgspec.structs.replace(staged, processes=self._processes_coming(staged)))
         return await self.plan()
 
     def _placement(self, change: Mapping[str, Any]) -> Placement:
-        """The placement that a change names. With vnodes alone it is the one that is planned or in use."""
+        """Return the placement that a change asks for. Without a name, keep the staged or current one."""
         name, vnodes, state = change.get("placement"), change.get("vnodes"), self._members.state
         if name is None and vnodes is None:
             raise InvalidRequest("a change of the placement needs 'placement' or 'vnodes'")
@@ -189,17 +195,17 @@ class Administration:
         return Placement.chosen(name, vnodes)
 
     def _processes_coming(self, change: LayoutChange) -> int:
-        """The number of processes with which a change brings a node in. The node corrects it afterwards."""
+        """Estimate the number of processes of a joining node. The node corrects it afterwards."""
         if change.action not in ("join", "replace"):
             return 1
         node, count = change.other or change.node, 1
-        states = {one["node"]: one["state"] for one in self._members.members()}
+        states = {member["node"]: member["state"] for member in self._members.members()}
         while node in states and states.get(process_name(node, count + 1)) == states[node]:
             count += 1
         return count
 
     async def revert(self, force: bool = False) -> dict[str, Any]:
-        """Drop the staged changes; without any, and while data is copied, go back to the layout before.
+        """Drop the staged changes. If there are none, abandon a rebalancing that is still copying.
 
         Args:
             force: Also end a rebalancing without the nodes that are down, in either of its steps.
@@ -217,14 +223,14 @@ class Administration:
         return await self.plan()
 
     async def commit(self, version: int, *, force: bool, plan_name: str = "") -> dict[str, Any]:
-        """Make the staged changes the layout ``version``; its data moves from then on.
+        """Commit the staged changes as layout ``version``, which starts rebalancing.
 
         Args:
             plan_name: The name of the plan that the operator has seen; empty accepts any plan.
         Raises:
-            InvalidRequest: They were planned for another version, the plan has changed since, data of the
-                last change still moves, a node has no room for its new data, or a bucket needs ``together``
-                or would have no replicas.
+            InvalidRequest: The changes were planned for another version, the plan has changed since, the last
+                rebalancing is not finished, a node lacks the capacity for its new data, or a bucket needs
+                ``together`` or would have no replicas.
             QuorumMissed: Too few nodes of the current layout agree.
         """
         plan = await self._plan()
@@ -249,7 +255,7 @@ class Administration:
                 raise InvalidRequest(f"{warning(bucket.name)}. Then commit again")
         await self._members.commit(plan, force=force)
         log.info("layout %d: %s", plan.version, plan.in_words())
-        # Durable before the answer: a power cut must not bring back the previous layout.
+        # Sync before replying, because a power cut must not bring back the previous layout.
         await self._sync_layout()
         return self.layout()
 
@@ -259,12 +265,12 @@ class Administration:
         """Check whether a node may be stopped now, given a recent overview of the cluster.
 
         Args:
-            node: Empty for this one.
+            node: The node to check; empty for this one.
             names_buckets: False for a user who may not read all buckets.
             is_terminating: ``node`` is this one, and stops after a success or a permanent refusal. The checks
                 of other nodes then count it as stopping.
         Raises:
-            InvalidRequest: It is no member.
+            InvalidRequest: The node is not a member.
             UnsafeStop: Some bucket would lose a quorum.
         """
         name = NodeId(node or node_of(self._members.me))
@@ -284,7 +290,7 @@ class Administration:
     ) -> UnsafeStop | None:
         """Return the reason why a node must not stop together with the processes ``stopping``, if any."""
         present = self._members.present()
-        members = [one for one in self._members.members() if one["node"] in present]
+        members = [member for member in self._members.members() if member["node"] in present]
         down, behind = absences(members, overview, self._peers.limits.extra_ms())
         not_voting, view, topology = non_voters(overview), self._members.view, self._topology()
         layout, refusals = view.layout, self._members.refusals()
@@ -294,30 +300,32 @@ class Administration:
             elif not is_up and other not in topology.indirect:
                 down.setdefault(other, refusals.get(other, f"{other} is starting or stopping"))
         buckets = {bucket: kind for kind, bucket in sample_buckets(self._buckets).items()}
-        buckets |= {one.bucket: self._buckets.get(one.bucket).properties for one in layout.resized}
+        buckets |= {
+            resized.bucket: self._buckets.get(resized.bucket).properties for resized in layout.resized
+        }
         buckets = buckets or {b"0": BucketProperties()}
         up, broken = present - down.keys(), topology.broken
-        found = partial(
+        find_losses = partial(
             losses, name, layout, up, behind, buckets.items(), not_voting, broken, also_stopping=stopping
         )
         lost = [
             f"{self._named(bucket) if names_buckets else 'a bucket'} with {what}"
-            for bucket, what in islice(found(), _LOSSES_SHOWN)
+            for bucket, what in islice(find_losses(), _LOSSES_SHOWN)
         ]
         if not lost:
             return None
         outcome = f"stopping {name} leaves {', '.join(lost)}"
-        if layout.is_settled and not any(found(only_temporary=True)):
+        if layout.is_settled and not any(find_losses(only_temporary=True)):
             return UnsafeStop(f"{outcome}, even with all nodes up", is_permanent=True)
         reasons = not_voting | down | behind | {other: stopping[other] for other in sorted(up & {*stopping})}
         causes = [
-            *dict.fromkeys(why for other, why in reasons.items() if name not in (other, node_of(other)))
+            *dict.fromkeys(reason for other, reason in reasons.items() if name not in (other, node_of(other)))
         ]
         links = sorted(" and ".join(sorted(ends)) for ends in broken)
         causes += [f"{ends} have no working link" for ends in links[:_LOSSES_SHOWN]]
         if not layout.is_settled:
             causes.append("rebalancing is in progress")
-        running = [NodeId(one["node"]) for one in members if one["state"] == "alive"]
+        running = [NodeId(member["node"]) for member in members if member["state"] == "alive"]
         if is_shutdown := terminating_nodes(overview).issuperset(
             map(node_of, [*running, *topology.indirect])
         ):
@@ -326,31 +334,35 @@ class Administration:
 
     def _named(self, bucket: bytes) -> str:
         """Name a bucket for a message, with the number of buckets that have the same properties."""
-        more = count_like(self._buckets, bucket)
-        return f"bucket {quote(bucket)}" + (f" and {more} like it" if more > 0 else "")
+        similar = count_like(self._buckets, bucket)
+        return f"bucket {quote(bucket)}" + (f" and {similar} like it" if similar > 0 else "")
 
     def remove(self, node: str) -> dict[str, Any]:
-        """End the membership of a node that is down, and will not come back.
+        """Remove a node that is permanently down from the cluster's members.
 
-        While it is only in the layout before the current one, the data that nobody else has is given up.
+        If the node is still in the previous layout, during rebalancing, the data that no other node has is
+        given up.
 
         Raises:
-            InvalidRequest: It is no member, is up, or is in the layout.
+            InvalidRequest: The node is not a member, is up, or is in the current layout.
         """
-        # The first process comes first: if it may be removed, its node has left the layout.
-        further = sorted(name for name in self._members.present() - {NodeId(node)} if node_of(name) == node)
-        if up := [name for name in further if name == self._members.me or self._peers.is_up(name)]:
+        # Remove the node's first process first. If that is allowed, the whole node has left the layout.
+        other_processes = sorted(
+            name for name in self._members.present() - {NodeId(node)} if node_of(name) == node
+        )
+        if up := [name for name in other_processes if name == self._members.me or self._peers.is_up(name)]:
             raise InvalidRequest(f"process {up[0]} is up: only a node that is down for good is removed")
-        for name in (NodeId(node), *further):
+        for name in (NodeId(node), *other_processes):
             self._members.remove(name)
         return self.members()
 
     async def leave(self) -> dict[str, Any]:
-        """Leave the cluster for good; the layout must not have this node any more.
+        """Leave the cluster permanently. This node must no longer be in the layout.
 
         Raises:
-            InvalidRequest: The layout has it, or it keeps hints that nobody would take from it any more.
-            Unavailable: No other node could be told yet.
+            InvalidRequest: The node is in the layout, or has hints that no node would accept once it has
+                left.
+            Unavailable: No other node could be informed yet.
         """
         self.check_leave()
         await self._members.leave()
@@ -363,12 +375,13 @@ class Administration:
             raise InvalidRequest(f"node {node} is in the layout: plan its leave and commit that first")
         if node in layout.everybody:
             raise InvalidRequest(f"the data of node {node} is still being copied to others")
-        if kept := self._hints.statistics().present:
+        if hint_count := self._hints.statistics().present:
             raise InvalidRequest(
-                f"node {node} keeps {kept} hints for other nodes: wait for `sadik hints --wait`"
+                f"node {node} keeps {hint_count} hints for other nodes: wait for `sadik hints --wait`"
             )
 
     async def _plan(self) -> LayoutPlan:
+        """Plan the staged changes, and add capacity shortages and warnings about nodes that are down."""
         together = {name: bucket.properties for name, bucket in self._buckets.together.items()}
         parts = await self._overview.parts(together)
         size = max(part.partition_bytes for part in parts.values())
@@ -395,7 +408,7 @@ class Administration:
     def _require_replicas(
         self, plan: LayoutPlan, *, names_buckets: bool = True, force: bool = False
     ) -> LayoutPlan:
-        """Give a plan a refusal if it removes the last site of a bucket.
+        """Return the plan, with a refusal if it removes the last site of a bucket.
 
         Args:
             force: Give up the buckets whose nodes are all down. Their data cannot be moved first.
@@ -416,7 +429,7 @@ class Administration:
     # Hints and repair.
 
     def hints(self) -> dict[str, Any]:
-        """Hints that this node keeps."""
+        """Return statistics on the hints that this node stores, by the node that they are for."""
         statistics = self._hints.statistics()
         return {
             "owners": [
@@ -439,14 +452,14 @@ class Administration:
         """Return once every present hint is delivered, expired or dropped.
 
         Raises:
-            Unavailable: Not within ``timeout_ms``.
+            Unavailable: Hints remain after ``timeout_ms``.
         """
         if not await self._wait_hints(timeout_ms / 1000):
             raise Unavailable(f"not all hints are delivered after {timeout_ms} ms")
         return self.hints()
 
     def repair(self, partition: int | None) -> dict[str, Any]:
-        """Compare with the other replicas now: one partition, or all of this node's.
+        """Start anti-entropy now, for one partition or for all partitions of this node.
 
         Raises:
             InvalidRequest: There is no such partition.
@@ -457,17 +470,17 @@ class Administration:
         return self.repair_status()
 
     def repair_status(self) -> dict[str, Any]:
-        """Progress of the current round of exchange, or the figures of the last one."""
-        now = self._exchange.statistics()
+        """Return the progress of the current anti-entropy round, or the statistics of the last one."""
+        statistics = self._exchange.statistics()
         return {
-            "running": now.running,
-            "peer": now.peer,
-            "partitions_total": now.round.partitions_total,
-            "partitions_done": now.round.partitions_done,
-            "partitions_unbuilt": now.round.unbuilt,
-            "keys_compared": now.round.keys_compared,
-            "keys_repaired": now.round.keys_repaired,
-            "bytes": now.round.bytes_sent + now.round.bytes_received,
-            "errors": list(now.errors),
+            "running": statistics.running,
+            "peer": statistics.peer,
+            "partitions_total": statistics.round.partitions_total,
+            "partitions_done": statistics.round.partitions_done,
+            "partitions_unbuilt": statistics.round.unbuilt,
+            "keys_compared": statistics.round.keys_compared,
+            "keys_repaired": statistics.round.keys_repaired,
+            "bytes": statistics.round.bytes_sent + statistics.round.bytes_received,
+            "errors": list(statistics.errors),
             "complete": self._exchange.is_complete,
         }
