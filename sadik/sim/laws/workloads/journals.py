@@ -48,7 +48,7 @@ class Journals(Workload):
         return [self.repeat(self._step, 0.8, self.client(is_impatient=True))]
 
     async def _step(self, client: Client) -> None:
-        """Append first, so that a fault which wakes this thread meets updates."""
+        """Append to the journals, then reset them. Appending comes first, so a new fault hits updates."""
         failed: list[_Journal] = []
         for _ in range(self.rng.randint(1, _ROUNDS)):
             failed = failed or await self._append(client, self._batch, 2)
@@ -61,12 +61,15 @@ class Journals(Workload):
         rng, is_field = self.rng, self.rng.random() < 0.15
         batch = [_Journal(self.unique("journal:"), is_field, [], {}) for _ in range(_BATCH)]
         resets: list[tuple[_Journal, Words]] = [
-            (one, ("HSET", one.key, "text", "") if is_field else ("SET", one.key, "")) for one in batch
+            (journal, ("HSET", journal.key, "text", "") if is_field else ("SET", journal.key, ""))
+            for journal in batch
         ]
-        resets += [(one, ("DEL", one.key)) for one in batch if rng.random() < 0.2]
-        for (journal, _), call in zip(resets, await client.pipeline([one[1] for one in resets]), strict=True):
+        resets += [(journal, ("DEL", journal.key)) for journal in batch if rng.random() < 0.2]
+        for (journal, _), call in zip(
+            resets, await client.pipeline([reset[1] for reset in resets]), strict=True
+        ):
             journal.resets.append(call)
-        self._batch = [one for one in batch if not any(call.may_run_late for call in one.resets)]
+        self._batch = [journal for journal in batch if not any(call.may_run_late for call in journal.resets)]
         self._journals += self._batch
         await self.wait_for_clocks()
 
@@ -76,14 +79,17 @@ class Journals(Workload):
         # With one kind of command, more updates of a pipeline are in flight at once.
         by_script = self.rng.random() < 0.3
         calls = await client.pipeline(
-            [one.append(f"{entry} ", by_script=by_script) for one, entry in entries]
+            [journal.append(f"{entry} ", by_script=by_script) for journal, entry in entries]
         )
         for (journal, entry), call in zip(entries, calls, strict=True):
             journal.appends[entry] = call
         return [journal for journal, call in zip(batch, calls[-len(batch) :], strict=True) if not call.done]
 
     async def finish(self) -> None:
-        commands = [("HGET", one.key, "text") if one.is_field else ("GET", one.key) for one in self._journals]
+        commands = [
+            ("HGET", journal.key, "text") if journal.is_field else ("GET", journal.key)
+            for journal in self._journals
+        ]
         for journal, read in zip(self._journals, await self.audit_all(commands), strict=True):
             if read.done:
                 self._check(journal, read)

@@ -43,9 +43,10 @@ class _User:
 
 
 class Logins(Workload):
-    """A session never goes back, even with ``r=1``, and raises ``StaleRead`` only if a write is out of reach.
+    """Checks session guarantees: a session never sees older data again, even with ``r=1``.
 
-    Two sessions share the keys, so each meets TTLs and deletes of the other.
+    It may raise ``StaleRead`` only if a write is unreachable. Two sessions share the keys, so each encounters
+    the TTLs and deletes of the other.
     """
 
     name = "logins"
@@ -149,7 +150,7 @@ class Logins(Workload):
             elif not self._is_unchecked(read):
                 self._report(Law.KEPT, f"{read} lacks {name}, which its session had from {memory.live[name]}")
         if may_evict and not shown:
-            # A session takes any miss in a cache for an eviction.
+            # In a cache, a session treats any miss as an eviction.
             memory.removed.clear()
         memory.live = dict.fromkeys(shown, read)
 
@@ -169,7 +170,7 @@ class Logins(Workload):
         self.trial.report(law, f"{self.bucket} {self.name}: {text}", self.bucket)
 
     async def finish(self) -> None:
-        """Let some tokens expire and vanish, and read them before the next proof can cover them."""
+        """Let some tokens expire and vanish, and read them before the next tombstone proof covers them."""
         for key in (_KEYS[0], *_LAST_KEYS):
             await self._read(user := self.rng.choice(self._users), key)
             await self._write(user, key, 50)
