@@ -1,12 +1,18 @@
 # This file has over 600 lines because it also documents the native kernel.
-"""Collections in memory: the elements of one collection, and the collections of a node.
+"""In-memory indexes of collections: ``CollectionIndex`` for one collection, ``Index`` for a node's.
 
-An element is visible while its record has a value above the collection's floor (``typed``). Its *position* is
-the first 52 bits of the second half of its digest. Cursors are positions, so they stay valid when the
-collection changes. An element of a sorted set also has a *rank*, counted from 0 in the order of scores and
-then of names. Lists and streams are ordered by name, and each name has a value.
+Each element of a collection is stored as a record of its own. These indexes hold the visible elements, so
+that counts, ranks and ranges need no scan of storage. ``features/collections/collection_cache.py`` loads and
+evicts them.
 
-Memory: some 90 bytes an element, its name and its value; 16 to 64 more in a sorted set, and 4 KiB at least.
+An element is visible while its record has a value newer than the collection's clear timestamp, ``floor`` (see
+``typed``). It is identified by ``low``, the second half of its digest. Its *position* is the first 52 bits of
+``low``. Scan cursors are positions, so they stay valid when the collection changes. An element of a sorted
+set also has a *rank*, counted from 0 in the order of scores and then of names. Lists and streams are ordered
+by name, and each name has a value.
+
+Memory: about 90 bytes per element, plus its name and value. A sorted set takes 16 to 64 more per element, and
+at least 4 KiB.
 
 The reference uses a dict, a list and a sorted list.
 """
@@ -78,6 +84,12 @@ def _bulk(text: bytes) -> bytes:
 
 @dataclass(slots=True)
 class _Element:
+    """A visible element.
+
+    ``newest`` and ``oldest`` bound the timestamps of its visible parts: the value, and the counter totals.
+    ``print`` is its fingerprint, and ``expiry`` is in Unix milliseconds, or -1.
+    """
+
     low: int
     name: bytes
     value: bytes
@@ -89,15 +101,15 @@ class _Element:
 
 
 class CollectionIndex:
-    """One collection.
+    """The visible elements of one collection.
 
     Args:
         key: The name of the key (``digest.address_name``).
         kind: SET, HASH, SORTED, LIST or STREAM.
-        floor: Stamp at or below which elements are gone.
-        add_up: Gives the value of an element that has totals: from its kind, its plain payload or None, and
-            the sum of the totals.
-        hasher: The hash that has made the digests of the elements, as in ``digest``.
+        floor: The clear timestamp. Elements written at or before it are hidden.
+        add_up: Computes the value of an element that has been incremented. It takes the kind of the
+            collection, the element's base payload or None, and the sum of its counter totals.
+        hasher: The hash function that produced the digests of the elements, as in ``digest``.
     Attributes:
         fingerprint: The xor of ``versions.fingerprint`` over all visible elements. It is equal on replicas
             that show the same versions.
@@ -124,7 +136,8 @@ class CollectionIndex:
         self._record: bytes | None = None
         self.is_whole = False
         self.expired_at_ms = 0
-        # A higher floor might end the expiry of a field, and spare its increments.
+        # Once set, ``raise_floor`` refuses to advance the clear timestamp, because a later one might cancel a
+        # field's expiry and so revive its increments.
         self._is_floor_fixed = False
         self.holder: Any = None
         self._changes = 0
@@ -162,13 +175,14 @@ class CollectionIndex:
     ) -> None:
         """Allow the collection to leave long values, and long names without a value, on disk.
 
-        This holds for the elements of ``load`` and ``Index.update``, which the engine has. A read of such an
-        element raises ``Misrouted`` if the engine has another version by then.
+        This applies to elements added by ``load`` and ``Index.update``, which the storage engine already has.
+        Reading such an element raises ``Misrouted`` if the engine has another version by then.
 
         Args:
-            read: Takes the second half of a digest. Gives the name and the version set, or None. If it has
-                a method ``expect``, that gets all halves before the read of a range, and may raise.
-            long_bytes: An element is long if it would save this many bytes, one at least.
+            read: Takes the second half of a digest, and returns the name and the version set, or None. If it
+                has a method ``expect``, that is called with all these halves before a range is read, and may
+                raise.
+            long_bytes: An element is long if leaving it on disk saves this many bytes. At least 1.
             spare_bytes_max: Long elements stay in memory until ``spare_bytes`` reaches this.
             read_bytes_max: A call that would read more from disk raises ``LimitReached``.
         """
@@ -176,12 +190,12 @@ class CollectionIndex:
 
     @property
     def spare_bytes(self) -> int:
-        """The part of ``bytes_used`` that ``free_spare`` would free."""
+        """The bytes of long elements that are in memory, and that ``free_spare`` would free."""
         return 0
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the disk has failed to give an element. The collection must then be loaded again."""
+        """Whether reading an element from disk has failed. The collection must then be reloaded."""
         return False
 
     def free_spare(self) -> None:
@@ -189,11 +203,11 @@ class CollectionIndex:
         # The reference has no spare bytes.
 
     def bytes_whole(self) -> int:
-        """``bytes_used`` with the bytes that are on disk only."""
+        """``bytes_used`` plus the bytes that were left on disk."""
         return self.bytes_used()
 
     def bytes_used(self) -> int:
-        return 512 + len(self.key) + sum(80 + len(one.name) + len(one.value) for one in self._all)
+        return 512 + len(self.key) + sum(80 + len(element.name) + len(element.value) for element in self._all)
 
     def __len__(self) -> int:
         """Number of elements."""
@@ -202,22 +216,22 @@ class CollectionIndex:
     def _find(self, name: Buffer) -> _Element | None:
         text = bytes(memoryview(name))
         low = int.from_bytes(digest_by(self.hasher, self.key + bytes([self.kind]) + text)[:8], "big")
-        found = self._all[self._slots[low]] if low in self._slots else None
-        return found if found is not None and found.name == text else None
+        element = self._all[self._slots[low]] if low in self._slots else None
+        return element if element is not None and element.name == text else None
 
     # Fields that expire. A hash shows such a field until ``expire`` removes it.
 
     def _expired(self, now_ms: int) -> list[_Element]:
-        found = [one for one in self._all if 0 <= one.expiry <= now_ms]
-        return sorted(found, key=lambda one: (one.expiry, one.name))
+        found = [element for element in self._all if 0 <= element.expiry <= now_ms]
+        return sorted(found, key=lambda element: (element.expiry, element.name))
 
     def next_expiry(self) -> int:
         """The earliest expiry of a field; -1 for none."""
-        return min((one.expiry for one in self._all if one.expiry >= 0), default=-1)
+        return min((element.expiry for element in self._all if element.expiry >= 0), default=-1)
 
     def expiry(self, name: Buffer) -> int:
         """The expiry of a field; -1 if it has none, or is missing."""
-        return -1 if (one := self._find(name)) is None else one.expiry
+        return -1 if (element := self._find(name)) is None else element.expiry
 
     def count_expired(self, now_ms: int) -> int:
         """The number of fields that ``expire`` would remove."""
@@ -225,13 +239,16 @@ class CollectionIndex:
 
     def expired(self, now_ms: int, most: int) -> list[tuple[bytes, bytes]]:
         """The earliest expired fields, each as the second half of its digest and its name."""
-        return [(one.low.to_bytes(8, "big"), one.name) for one in self._expired(now_ms)[: max(0, most)]]
+        return [
+            (element.low.to_bytes(8, "big"), element.name)
+            for element in self._expired(now_ms)[: max(0, most)]
+        ]
 
     def expire(self, now_ms: int) -> None:
-        """Remove the fields that have expired. The other fields cost nothing."""
-        for one in self._expired(now_ms):
-            self.expired_at_ms = one.expiry
-            self._drop(one.low)
+        """Remove the fields that have expired. The cost does not depend on the other fields."""
+        for element in self._expired(now_ms):
+            self.expired_at_ms = element.expiry
+            self._drop(element.low)
 
     # Changes.
 
@@ -257,7 +274,7 @@ class CollectionIndex:
             self._notes.pop(self._changes - _NOTES, None)
         self._changes += 1
         values = decode(stored)[1]
-        if len(values) > 1 and any(one.expires_at_ms >= 0 or one.kind == HEAD for one in values):
+        if len(values) > 1 and any(version.expires_at_ms >= 0 or version.kind == HEAD for version in values):
             self._is_floor_fixed = True
         view = look(stored, self.floor, self.expired_at_ms, True)
         if view.value is None and view.total is None:
@@ -267,7 +284,7 @@ class CollectionIndex:
         stamps = [] if view.value is None else [written_at(view.value)]
         state = low
         for value in values:
-            # Tombstones are left out, because replicas forget them at different times.
+            # Tombstones are left out of the fingerprint, because replicas purge them at different times.
             if value.flags != TOMBSTONE:
                 state = _mixed(state, value[:2])
                 since = int.from_bytes(value.payload[:8], "little") if value.kind == TOTAL else 0
@@ -281,32 +298,32 @@ class CollectionIndex:
             # A score that is not a number cannot be ranked.
             payload, score = b"", 0.0 if math.isnan(score) else score
         expiry = min(view.expires_at_ms, 2**48) if self.kind == HASH else -1
-        made = _Element(low, name, payload, score, max(stamps), min(stamps), state, expiry)
+        element = _Element(low, name, payload, score, max(stamps), min(stamps), state, expiry)
         if low in self._slots:
             old = self._all[self._slots[low]]
             if self.kind >= SORTED:
                 del self._order[self._place(old)]
-            self._all[self._slots[low]] = made
+            self._all[self._slots[low]] = element
         else:
             self._slots[low] = len(self._all)
-            self._all.append(made)
+            self._all.append(element)
         if self.kind >= SORTED:
             insort(self._order, (score, name))
 
-    def _place(self, one: _Element) -> int:
-        return bisect_left(self._order, (one.score, one.name))
+    def _place(self, element: _Element) -> int:
+        return bisect_left(self._order, (element.score, element.name))
 
     def _drop(self, low: int) -> None:
-        """Remove an element, if it is there; the last one of all takes its slot."""
+        """Remove an element if it is present. The last element of ``_all`` moves into its slot."""
         slot = self._slots.pop(low, None)
         if slot is None:
             return
-        gone, last = self._all[slot], self._all.pop()
-        if last is not gone:
+        removed, last = self._all[slot], self._all.pop()
+        if last is not removed:
             self._all[slot] = last
             self._slots[last.low] = slot
         if self.kind >= SORTED:
-            del self._order[self._place(gone)]
+            del self._order[self._place(removed)]
 
     def load(
         self,
@@ -325,14 +342,14 @@ class CollectionIndex:
         """
         if count < 0:
             raise ValueError("count must not be negative")
-        places, name, value = bytes(digests), bytes(names), bytes(values)
+        packed_digests, name, value = bytes(digests), bytes(names), bytes(values)
         sizes, lengths = numbers(name_lengths, "I"), numbers(value_lengths, "I")
-        if len(places) < 16 * count or min(len(sizes), len(lengths)) < count:
+        if len(packed_digests) < 16 * count or min(len(sizes), len(lengths)) < count:
             raise ValueError("a column has fewer bytes than are needed")
         for i in range(count):
             if sizes[i] > len(name) or lengths[i] > len(value):
                 raise ValueError("names or values are shorter than their lengths say")
-            self.put(places[16 * i : 16 * i + 16], name[: sizes[i]], value[: lengths[i]])
+            self.put(packed_digests[16 * i : 16 * i + 16], name[: sizes[i]], value[: lengths[i]])
             name, value = name[sizes[i] :], value[lengths[i] :]
 
     def mark(self) -> int:
@@ -342,7 +359,7 @@ class CollectionIndex:
         return self._changes
 
     def since(self, mark: int) -> list[bytes] | None:
-        """Second halves of the digests of all elements that were written since a mark; None: not known."""
+        """The ``low`` of each element written since ``mark``, or None if the history is too short."""
         if self._notes is None or any(at not in self._notes for at in range(mark, self._changes)):
             return None
         if mark > self._changes:
@@ -357,75 +374,83 @@ class CollectionIndex:
         return is_here
 
     def raise_floor(self, floor: int) -> bool:
-        """Remove the elements at or below a floor.
+        """Advance the clear timestamp to ``floor``, and remove the elements that it hides.
 
-        Returns False and changes nothing if the records must be read again for that.
+        Returns False and changes nothing if the collection must be reloaded instead, for example because
+        ``floor`` would hide only a part of an element.
         """
         if self._is_floor_fixed and floor > self.floor:
             return False
-        if any(one.oldest <= floor < one.newest for one in self._all):
+        if any(element.oldest <= floor < element.newest for element in self._all):
             return False
         self.floor = max(self.floor, floor)
-        left = [one for one in self._all if one.newest > floor]
-        if len(left) * 2 < len(self._all):
-            self._all = left
-            self._slots = {one.low: slot for slot, one in enumerate(left)}
-            self._order = sorted((one.score, one.name) for one in left) if self.kind >= SORTED else []
-        for one in reversed(list(self._all)):
-            if one.newest <= floor:
-                self._drop(one.low)
+        kept = [element for element in self._all if element.newest > floor]
+        if len(kept) * 2 < len(self._all):
+            self._all = kept
+            self._slots = {element.low: slot for slot, element in enumerate(kept)}
+            self._order = (
+                sorted((element.score, element.name) for element in kept) if self.kind >= SORTED else []
+            )
+        for element in reversed(list(self._all)):
+            if element.newest <= floor:
+                self._drop(element.low)
         return True
 
     def clearance(self, first: int, stop: int, latest: int) -> tuple[int, int]:
-        """Find a floor that hides only elements of the ranks ``first`` <= rank < ``stop``.
+        """Find a clear timestamp that hides only elements of the ranks ``first`` <= rank < ``stop``.
 
-        Returns the floor and the number of elements that it hides. The floor is as low as these elements
-        allow, and not above ``latest``. It must not fall between the oldest and the newest stamp of one
-        element, so it may hide none.
+        This lets one write remove many members. Returns the timestamp and the number of elements that it
+        hides. It is as low as these elements allow, and not above ``latest``. It must not fall between the
+        oldest and the newest timestamp of one element, so it may hide none.
 
         Cost: a few nanoseconds for each element of the sorted set.
         """
         self._check_sorted()
         inside = {name for _, name in self._order[max(0, first) : max(0, stop)]}
-        chosen = [one for one in self._all if one.name in inside]
-        floor = min([latest, *(one.oldest - 1 for one in self._all if one.name not in inside)])
-        # A floor between an element's oldest and newest stamp would hide only a part of it.
+        chosen = [element for element in self._all if element.name in inside]
+        floor = min([latest, *(element.oldest - 1 for element in self._all if element.name not in inside)])
+        # A clear between an element's oldest and newest timestamp would hide only a part of it.
         for _ in range(_PASSES_MAX):
-            parted = [one.oldest for one in chosen if one.oldest <= floor < one.newest]
-            if not parted:
+            straddling = [element.oldest for element in chosen if element.oldest <= floor < element.newest]
+            if not straddling:
                 break
-            floor = min(parted) - 1
+            floor = min(straddling) - 1
         else:
             return self.floor, 0
-        gone = [one.newest for one in chosen if one.newest <= floor]
-        return max([self.floor, *gone]), len(gone)
+        hidden = [element.newest for element in chosen if element.newest <= floor]
+        return max([self.floor, *hidden]), len(hidden)
 
     def above(self, floor: int, in_memory: bool = False) -> CollectionIndex:
-        """A copy with the elements whose newest part is above a floor. Cost: 0.3 us for each of them."""
-        made = CollectionIndex(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
-        made.is_whole, made.expired_at_ms = self.is_whole, self.expired_at_ms
-        made._is_floor_fixed = self._is_floor_fixed
-        made._all = [replace(one) for one in self._all if one.newest > floor]
-        made._slots = {one.low: slot for slot, one in enumerate(made._all)}
+        """Copy the elements whose newest timestamp is above ``floor``. Cost: 0.3 us for each of them."""
+        copy = CollectionIndex(self.key, self.kind, max(self.floor, floor), self._add_up, self.hasher)
+        copy.is_whole, copy.expired_at_ms = self.is_whole, self.expired_at_ms
+        copy._is_floor_fixed = self._is_floor_fixed
+        copy._all = [replace(element) for element in self._all if element.newest > floor]
+        copy._slots = {element.low: slot for slot, element in enumerate(copy._all)}
         if self.kind >= SORTED:
-            made._order = sorted((one.score, one.name) for one in made._all)
-        return made
+            copy._order = sorted((element.score, element.name) for element in copy._all)
+        return copy
 
     def fingerprints(self, bits: int) -> bytearray:
-        """``fingerprint`` of each of ``2**bits`` (0 to 16) parts by position: uint64 each."""
+        """Split the elements by position into ``2**bits`` parts, and return each part's fingerprint.
+
+        ``bits`` is 0 to 16. The result is an array of uint64, in which replicas can locate their differences.
+        """
         if not 0 <= bits <= _PARTS_MAX:
             raise ValueError(f"bits must be 0 to {_PARTS_MAX}, not {bits}")
         parts = [0] * (1 << bits)
-        for one in self._all:
-            parts[one.low >> (64 - bits)] ^= one.print
+        for element in self._all:
+            parts[element.low >> (64 - bits)] ^= element.print
         return bytearray(struct.pack(f"={1 << bits}Q", *parts))
 
     def prints(self, bits: int, part: int) -> list[tuple[bytes, int]]:
-        """(digest's second half, fingerprint) of the elements in one part."""
+        """Return (``low``, fingerprint) for each element in one of the parts of ``fingerprints``."""
         if not 0 <= bits <= _PARTS_MAX or not 0 <= part < 1 << bits:
             raise ValueError(f"there is no part {part} of 2**{bits}")
-        found = sorted((one.low, one.print) for one in self._all if one.low >> (64 - bits) == part)
-        return [(low.to_bytes(8, "big"), one) for low, one in found]
+        found = sorted(
+            (element.low, element.print) for element in self._all if element.low >> (64 - bits) == part
+        )
+        return [(low.to_bytes(8, "big"), element_print) for low, element_print in found]
 
     # Reads of any kind of collection.
 
@@ -441,8 +466,8 @@ class CollectionIndex:
             self._slots = {element.low: slot for slot, element in enumerate(self._all)}
         return self._all
 
-    def _value(self, one: _Element) -> bytes:
-        return score_text(one.score) if self.kind == SORTED else one.value
+    def _value(self, element: _Element) -> bytes:
+        return score_text(element.score) if self.kind == SORTED else element.value
 
     def __contains__(self, name: Buffer) -> bool:
         return self._find(name) is not None
@@ -452,18 +477,18 @@ class CollectionIndex:
 
         An element of a set has the value ``b""``, and one of a sorted set has its score as text.
         """
-        one = self._find(name)
-        return None if one is None else self._value(one)
+        element = self._find(name)
+        return None if element is None else self._value(element)
 
     def names(self) -> list[bytes]:
-        return [one.name for one in self._listed()]
+        return [element.name for element in self._listed()]
 
     def values(self) -> list[bytes]:
-        return [self._value(one) for one in self._listed()]
+        return [self._value(element) for element in self._listed()]
 
     def items(self) -> list[tuple[bytes, bytes]]:
         """Names with their values, as ``get`` gives them."""
-        return [(one.name, self._value(one)) for one in self._listed()]
+        return [(element.name, self._value(element)) for element in self._listed()]
 
     def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, bytes]]]:
         """The next cursor, and about ``count`` >= 1 items from ``cursor`` on. A scan begins and ends at 0.
@@ -478,11 +503,14 @@ class CollectionIndex:
             return 0, []
         if cursor == 0 and len(self) <= min(count, SMALL_MAX):
             return 0, self.entries(0, len(self)) if self.kind >= SORTED else self.items()
-        rest = sorted((one for one in self._all if one.low >> shift >= cursor), key=lambda one: one.low)
+        rest = sorted(
+            (element for element in self._all if element.low >> shift >= cursor),
+            key=lambda element: element.low,
+        )
         while count < len(rest) and rest[count].low >> shift == rest[count - 1].low >> shift:
             count += 1
         following = rest[count].low >> shift if count < len(rest) else 0
-        return following, [(one.name, self._value(one)) for one in rest[:count]]
+        return following, [(element.name, self._value(element)) for element in rest[:count]]
 
     def random(self, count: int, seed: int, repeats: bool = False) -> list[bytes]:
         """The names of up to ``count`` distinct random elements, drawn from the uint64 ``seed``.
@@ -507,7 +535,8 @@ class CollectionIndex:
     def encode(self, part: int, protocol: int) -> bytes:
         """The Redis reply of NAMES (SMEMBERS, HKEYS), VALUES (HVALS) or BOTH (HGETALL) in protocol 2 or 3.
 
-        Over ``SMALL_MAX`` elements are in the order of their digests, so all nodes give the same reply.
+        A collection of more than ``SMALL_MAX`` elements is listed in digest order, so all nodes give the same
+        reply.
         """
         if self.kind >= SORTED or not NAMES <= part <= BOTH or not 2 <= protocol <= 3:
             raise ValueError("there is no such reply")
@@ -519,8 +548,10 @@ class CollectionIndex:
         elif part == BOTH:
             count *= 2
         parts = [b"%b%d\r\n" % (marker, count)]
-        for one in self._listed() if len(self) <= SMALL_MAX else sorted(self._all, key=lambda one: one.low):
-            parts += [_bulk(one.name)] * bool(part & NAMES) + [_bulk(one.value)] * bool(part & VALUES)
+        for element in (
+            self._listed() if len(self) <= SMALL_MAX else sorted(self._all, key=lambda element: element.low)
+        ):
+            parts += [_bulk(element.name)] * bool(part & NAMES) + [_bulk(element.value)] * bool(part & VALUES)
         return b"".join(parts)
 
     # Ordered collections. Ranks ascend: the last of n elements has rank n - 1.
@@ -531,13 +562,13 @@ class CollectionIndex:
 
     def score(self, name: Buffer) -> float | None:
         self._check_sorted()
-        one = self._find(name)
-        return None if one is None else one.score
+        element = self._find(name)
+        return None if element is None else element.score
 
     def rank(self, name: Buffer) -> int | None:
         self._check_sorted()
-        one = self._find(name)
-        return None if one is None else self._place(one)
+        element = self._find(name)
+        return None if element is None else self._place(element)
 
     def by_score(
         self, low: float, high: float, low_open: bool = False, high_open: bool = False
@@ -561,9 +592,9 @@ class CollectionIndex:
     ) -> tuple[int, int]:
         """The range of ranks (first, stop) between two names, as for ZRANGEBYLEX. None means no bound.
 
-        Where scores differ, names have no order, and the result is that of Redis: from the first name within
-        one bound up to the next one beyond the other bound; with ``reverse`` from the highest rank down. In
-        more than 128 members the start is found by bisection.
+        If scores differ, the names are not sorted, and the result imitates Redis: from the first name within
+        one bound up to the next name beyond the other bound, and with ``reverse`` from the highest rank down.
+        With more than 128 members, the start is found by bisection.
         """
         self._check_sorted()
         names = [name for _, name in self._order]
@@ -579,21 +610,21 @@ class CollectionIndex:
         has_order = not names or self._order[0][0] == self._order[-1][0]
         if not (has_order or (is_above(names[-1]) and is_below(names[0]))):
             return 0, 0
-        near, far = (is_below, is_above) if reverse else (is_above, is_below)
+        is_past_start, is_before_end = (is_below, is_above) if reverse else (is_above, is_below)
         if reverse:
             names.reverse()
         if len(names) <= _WALKED_MAX:
-            first = next((at for at, name in enumerate(names) if near(name)), len(names))
+            first = next((at for at, name in enumerate(names) if is_past_start(name)), len(names))
         else:
-            first = bisect_left(names, True, key=near)
-        stop = next((at for at in range(first, len(names)) if not far(names[at])), len(names))
+            first = bisect_left(names, True, key=is_past_start)
+        stop = next((at for at in range(first, len(names)) if not is_before_end(names[at])), len(names))
         return (len(names) - stop, len(names) - first) if reverse else (first, stop)
 
     def range(self, first: int, stop: int, reverse: bool = False) -> list[tuple[bytes, float]]:
         """Names and scores of the ranks ``first`` <= rank < ``stop``, the highest first with ``reverse``."""
         self._check_sorted()
-        found = [(name, score) for score, name in self._order[max(0, first) : max(0, stop)]]
-        return found[::-1] if reverse else found
+        ranked = [(name, score) for score, name in self._order[max(0, first) : max(0, stop)]]
+        return ranked[::-1] if reverse else ranked
 
     def entries(self, first: int, stop: int) -> list[tuple[bytes, bytes]]:
         """Names and values of the ranks ``first`` <= rank < ``stop``."""
@@ -601,10 +632,10 @@ class CollectionIndex:
 
     def name_at(self, rank: int) -> bytes:
         """The name of the element with a rank. Raises ``IndexError`` if there is none."""
-        found = self.entries(rank, rank + 1)
-        if not found:
+        ranked = self.entries(rank, rank + 1)
+        if not ranked:
             raise IndexError(f"there is no rank {rank}")
-        return found[0][0]
+        return ranked[0][0]
 
     def ranks_of(self, value: bytes, most: int, looked_max: int, reverse: bool = False) -> list[int]:
         """The ranks of up to ``most`` elements of a list that have a value, in the order of the search.
@@ -614,22 +645,22 @@ class CollectionIndex:
         if self.kind < LIST:
             raise ValueError("this collection has no values in order")
         ranked = list(enumerate(self.entries(0, len(self))))[:: -1 if reverse else 1][: max(0, looked_max)]
-        return [rank for rank, (_, one) in ranked if one == value][: max(0, most)]
+        return [rank for rank, (_, stored) in ranked if stored == value][: max(0, most)]
 
     def encode_range(self, first: int, stop: int, reverse: bool, scores: bool, protocol: int) -> bytes:
         """The Redis reply of ``range`` in protocol 2 or 3, with or without scores.
 
         A list gives its values, and takes neither ``reverse`` nor ``scores``.
         """
-        found = self.range(first, stop, reverse)
+        ranked = self.range(first, stop, reverse)
         if not 2 <= protocol <= 3:
             raise ValueError(f"there is no protocol {protocol}")
         if self.kind != SORTED:
             if reverse or scores:
                 raise ValueError("there is no such reply")
-            return b"*%d\r\n" % len(found) + b"".join(_bulk(value) for _, value in self.entries(first, stop))
-        parts = [b"*%d\r\n" % (len(found) << (scores and protocol == 2))]
-        for name, score in found:
+            return b"*%d\r\n" % len(ranked) + b"".join(_bulk(value) for _, value in self.entries(first, stop))
+        parts = [b"*%d\r\n" % (len(ranked) << (scores and protocol == 2))]
+        for name, score in ranked:
             text = score_text(score)
             if scores and protocol == 3:
                 parts.append(b"*2\r\n%b,%b\r\n" % (_bulk(name), text))
@@ -639,7 +670,7 @@ class CollectionIndex:
 
 
 class Index:
-    """The collections that a node has in memory, by their keys. They are kept up to date by its writes."""
+    """The collections that a node has in memory, by key digest. ``update`` applies each write to them."""
 
     def __init__(self) -> None:
         self._members: dict[bytes, CollectionIndex] = {}
@@ -664,15 +695,18 @@ class Index:
     def update(self, batch: Batch) -> None:
         """Apply the version sets that a batch has written to the collections in memory.
 
-        Cost: a few nanoseconds per operation, and 0.3 us for each in a collection that is here.
+        Cost: a few nanoseconds per operation, and 0.3 us for each that affects a collection in memory.
         """
         offsets = numbers(batch.set_offsets, "q")
         for i in range(batch.count if self._members else 0):
             members = self._members.get(batch.digest(i)[:8])
             if members is not None and offsets[i + 1] > offsets[i]:
-                made = batch.set(i)
-                if not members.put(batch.digest(i), batch.name(i), made) and batch.name(i) == members.key:
-                    members.record = made
+                version_set = batch.set(i)
+                if (
+                    not members.put(batch.digest(i), batch.name(i), version_set)
+                    and batch.name(i) == members.key
+                ):
+                    members.record = version_set
 
 
 def _checked(digest: Buffer) -> bytes:

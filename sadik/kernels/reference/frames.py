@@ -1,4 +1,8 @@
-"""Frames between nodes: the messages that one node has for another, behind one header and one checksum.
+"""Internode framing. A frame carries several messages to one node under one header and one checksum.
+
+``comms/link.py`` sends through a ``Writer`` and receives through a ``Stream``, which puts messages into the
+node's ``Inbox``. A *link* is a connection to a peer, and its *lane* says which of the connections to that
+peer it is.
 
 A frame, little-endian::
 
@@ -15,11 +19,11 @@ A message::
     9   length of the payload     u32
     13  payload
 
-The checksum detects faults, not attacks. TCP's own sixteen bits miss one in some ten thousand damaged
-segments, and a proxy computes them anew.
+The checksum detects faults, not attacks. TCP's own 16-bit checksum misses about one in ten thousand damaged
+segments, and a proxy recomputes it.
 
-Cost: a message of 100 bytes 0.15 us to add and 0.2 us to read, a frame 0.3 us more; long ones 4 GB/s, which
-is the copy and the checksum.
+Cost: a message of 100 bytes takes 0.15 us to add and 0.2 us to read, and a frame 0.3 us more. Long messages
+run at 4 GB/s, limited by the copy and the checksum.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from sadik.kernels.buffers import Buffer
 HEADER_BYTES: Final = 12
 MESSAGE_HEAD_BYTES: Final = 13
 JOINED_BYTES_MAX: Final = 65536
-"""A frame gets no further message beyond this length, so that the receiver can begin with the first ones."""
+"""The limit for coalescing messages into a frame, so that the receiver can start on the first early."""
 CONTROL_KINDS_MAX: Final = 15
 """Kinds up to this one are control messages of the link."""
 _REPLY = 128
@@ -81,14 +85,14 @@ def _crc32c(data: bytes) -> int:
 
 
 class Traffic:
-    """Frames and bytes of a connection, or of several in a row: counted by a ``Reader`` and a ``Writer``."""
+    """Frame and byte counters of one or more connections, updated by ``Reader`` and ``Writer``."""
 
     def __init__(self) -> None:
         self.frames_out = self.frames_in = self.bytes_out = self.bytes_in = 0
 
 
 def encode(kind: int, request: int, parts: Sequence[Buffer]) -> bytes:
-    """A frame with one message; arguments and errors as of ``Writer.add``."""
+    """Encode a frame with one message. The arguments and errors are those of ``Writer.add``."""
     writer = Writer(PAYLOAD_BYTES_LIMIT)
     if not writer.add(kind, request, parts, PAYLOAD_BYTES_LIMIT):
         raise ValueError(f"a payload has at most {PAYLOAD_BYTES_LIMIT} bytes")
@@ -104,7 +108,7 @@ def try_send(descriptor: int, data: bytes) -> int:
 
 
 class Writer:
-    """Joins messages to frames until they are sent.
+    """Buffers outgoing messages, and coalesces them into frames.
 
     Args:
         payload_bytes_max: Longest payload of a message, 0 to ``PAYLOAD_BYTES_LIMIT``.
@@ -131,7 +135,7 @@ class Writer:
         Args:
             kind: 1 to 255.
             request: uint64.
-            room: Bytes that may be held with this payload.
+            room: The limit on ``held_bytes`` plus the length of this payload.
         Returns:
             False, and nothing is added: the payload exceeds ``room`` or ``payload_bytes_max``.
         Raises:
@@ -179,7 +183,7 @@ def _check_limits(*limits: int) -> None:
 
 
 class Reader:
-    """Cuts one stream of bytes into messages.
+    """Splits an incoming byte stream into messages.
 
     An incomplete frame takes at most about twice the bytes that have arrived, whatever length it claims.
 
@@ -215,7 +219,7 @@ class Reader:
 
         Raises:
             ProtocolError: Not a frame, another version, longer than allowed, or damaged. Messages of the same
-                call that came before are lost; the stream cannot go on, and every later call raises too.
+                call that came before are lost. The stream cannot continue, so every later call raises too.
         """
         if self._error:
             raise ProtocolError(self._error)
@@ -259,7 +263,7 @@ class Reader:
             raise ProtocolError(f"a frame of {len(messages)} bytes fails its checksum")
         self.traffic.frames_in += 1
         self._greetings = max(0, self._greetings - 1)
-        found = []
+        opened = []
         while messages:
             head, messages = messages[:MESSAGE_HEAD_BYTES], messages[MESSAGE_HEAD_BYTES:]
             length = int.from_bytes(head[9:], "little")
@@ -267,19 +271,19 @@ class Reader:
                 raise ProtocolError("a frame that does not consist of whole messages")
             if not head[0]:
                 raise ProtocolError("a message of kind 0")
-            found.append(Frame(head[0], int.from_bytes(head[1:9], "little"), messages[:length]))
+            opened.append(Frame(head[0], int.from_bytes(head[1:9], "little"), messages[:length]))
             messages = messages[length:]
-        return found
+        return opened
 
 
 class Inbox:
-    """Messages of all links that wait for the next turn.
+    """Collects the messages from all links until the next turn processes them.
 
     Args:
-        wake: Called when there are messages again for the first time since ``take``.
+        wake: Called when the first message since ``take`` arrives.
     Attributes:
-        awake: ``wake`` was called, and ``take`` was not yet.
-        request_reads: The calls of ``put`` since ``take`` that have brought a request: a kind below 128.
+        awake: Whether ``wake`` was called since the last ``take``.
+        request_reads: The number of ``put`` calls since ``take`` that included a request (a kind below 128).
 
     Both attributes are read-only.
     """
@@ -292,7 +296,7 @@ class Inbox:
         self.request_reads = 0
 
     def gather(self, kind: int) -> None:
-        """From now on, messages of a kind make up a batch.
+        """Group the messages of this kind into one batch from now on.
 
         Raises:
             ValueError: ``kind`` is not 1 to 255, or is gathered already.
@@ -329,11 +333,11 @@ class Inbox:
 
 
 class Stream(Reader):
-    """The input of a link; the event loop calls ``receive`` itself.
+    """The reader of one link. The event loop passes it received bytes directly, through ``receive``.
 
     Args:
-        on_messages: Called with the messages of a read that are not for the inbox alone: before ``open``, and
-            with control messages among them.
+        on_messages: Receives the messages of a read instead of the inbox, if the stream is not open yet or if
+            they include a control message.
         on_error: Called with the message of a ``ProtocolError``.
     Attributes:
         delivered: Messages put into the inbox so far.
@@ -381,7 +385,7 @@ class Stream(Reader):
             self.deliver(messages)
 
     def deliver(self, messages: list[Frame]) -> None:
-        """Put messages into the inbox that ``on_messages`` was called with."""
+        """Put messages into the inbox. ``on_messages`` uses this for those that it does not handle."""
         assert self._target is not None, "a link delivers once it is open"
         inbox, node, lane = self._target
         self.delivered += len(messages)
