@@ -1,12 +1,13 @@
 # Merge and comparison of vector clocks, for the version sets of nodes (versions.pyx) and for `VectorClock` (vclock.pyx).
 #
-# A clock is an array of entries, sorted by actor. Each caller says how large its entries are, and how two of them compare.
-# These arguments are constants, so the C compiler makes a loop without calls for each caller.
+# A clock is an array of entries, sorted by actor. Each caller passes the size of its entries and the
+# functions that compare them. These arguments are constants, so the C compiler generates a specialised loop,
+# without calls, for each caller.
 
 from libc.stdint cimport uint8_t
 from libc.string cimport memcpy
 
-# The relation of two clocks, as bits: a side has seen something that the other side has not.
+# The relation of two clocks, as bits. Each bit means that this side has seen an event that the other has not.
 cdef enum:
     LEFT_MORE = 1
     RIGHT_MORE = 2
@@ -56,26 +57,26 @@ cdef inline Py_ssize_t merge_clocks(
     cdef const uint8_t* right_stop = right + right_count * entry_bytes
     cdef const uint8_t* taken
     cdef Py_ssize_t count = 0
-    cdef int order, found = 0
+    cdef int order, bits = 0
     while left < left_stop or right < right_stop:
         order = -1 if right == right_stop else 1 if left == left_stop else by_actor(left, right)
         if order < 0:
-            found |= LEFT_MORE
+            bits |= LEFT_MORE
             taken = left
             left += entry_bytes
         elif order > 0:
-            found |= RIGHT_MORE
+            bits |= RIGHT_MORE
             taken = right
             right += entry_bytes
         else:
             order = by_counter(left, right)
             if order:
-                found |= LEFT_MORE if order > 0 else RIGHT_MORE
+                bits |= LEFT_MORE if order > 0 else RIGHT_MORE
             taken = left if order >= 0 else right
             left += entry_bytes
             right += entry_bytes
         if out != NULL:
             memcpy(out + count * entry_bytes, taken, entry_bytes)
         count += 1
-    relation[0] = found
+    relation[0] = bits
     return count

@@ -87,16 +87,16 @@ cpdef tuple decode(bytes text, bytes digest, bytes key):
         return None
     if not 0 <= end - first <= 16 * LIMIT_ENTRIES or (end - first) % 16:
         return None
-    cdef uint64_t floor = load64(raw + first - 8) if flags & 2 else 0
+    cdef uint64_t flushed_at = load64(raw + first - 8) if flags & 2 else 0
     memcpy(raw, <const char*>digest, BODY)
     b3_keyed(key, raw, end, mac)
-    if memcmp(raw + end, mac, MAC_BYTES) or (not floor and (flags & 2 or first == end)):
+    if memcmp(raw + end, mac, MAC_BYTES) or (not flushed_at and (flags & 2 or first == end)):
         return None
     for at in range(first, end, 16):
         if not load64(raw + at + 8) or (at > first and load64(raw + at) <= load64(raw + at - 16)):
             return None
         entries.append((load64(raw + at), load64(raw + at + 8)))
-    return entries, floor
+    return entries, flushed_at
 
 
 cpdef tuple decode_put(bytes payload):

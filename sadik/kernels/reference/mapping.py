@@ -36,9 +36,9 @@ _FAILED = ctypes.c_void_p(-1).value
 def map_file(fd: int, length: int) -> Buffer:
     """Map ``length`` > 0 bytes of an open file, shared and read-only, from its start.
 
-    The view shows what is written to the file later. Touching bytes beyond the current size is a fault
-    (SIGBUS): the caller keeps below it. The mapping lives until the returned object is gone, whatever happens
-    to ``fd``.
+    The view also shows data that is written to the file later. Accessing bytes beyond the file's current size
+    raises SIGBUS, so the caller must stay below it. The mapping lasts as long as the returned object, even if
+    ``fd`` is closed.
 
     Raises:
         OSError: The ``mmap`` system call failed.
@@ -59,7 +59,7 @@ def map_file(fd: int, length: int) -> Buffer:
 def cached_blocks(view: Buffer) -> int:
     """A bit for each of the first 64 blocks of 4 KiB in a slice of a map, set if the page cache has it.
 
-    All bits are set if the system does not tell. Cost: a system call, about 2 us.
+    All bits are set if the system cannot report residency. Cost: a system call, about 2 us.
     """
     data = np.frombuffer(memoryview(view), np.uint8)[: 64 * 4096]
     lead, resident = data.ctypes.data % mmap.PAGESIZE, (ctypes.c_ubyte * 65)()
@@ -69,7 +69,7 @@ def cached_blocks(view: Buffer) -> int:
 
 
 def load(views: Iterable[Buffer], waits: bool) -> None:
-    """Request some slices of maps from the disk, all at once.
+    """Prefetch some slices of maps from the disk, all at once.
 
     Args:
         waits: Block, without the GIL, until the page cache has them. A slice that cannot be read is skipped.

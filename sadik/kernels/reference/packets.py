@@ -1,6 +1,11 @@
-"""The payloads of the data path's messages: operations, version sets, reads, and their replies.
+"""The wire format of replication messages: version sets, forwarded operations, reads, and their replies.
 
-Little-endian throughout. A *name* is that of an address (``digest``); digests are 16 bytes each.
+A *packet* is the payload of one such message (``frames``), and carries a part of a ``Batch`` in columns. A
+coordinator sends *sets* (version sets) to replicas to write them, and *reads* to compare fingerprints, which
+replicas answer with *differences*. A node that does not coordinate a key sends the *operations* to one that
+does, and gets *answers*.
+
+All numbers are little-endian. A *name* is that of an address (``digest``); digests are 16 bytes each.
 
 Sets (SETS, REPAIRS, HINTED)::
 
@@ -8,7 +13,7 @@ Sets (SETS, REPAIRS, HINTED)::
     4   reason            u8: why they are sent, for metrics
     5   owner length      u8
     6   zero              u16
-    8   owner             of HINTED: the node they are kept for
+    8   owner             in HINTED: the node that the hints are for
     ..  digests
     ..  name lengths      u32 each
     ..  set lengths       u32 each
@@ -18,7 +23,7 @@ Operations (FORWARD)::
 
     0   count             u32, at least 1
     4   timeout_ms        u32: the request's remaining time
-    8   layout            u64: mark of the layout that the sender chose the receiver by
+    8   layout            u64: identifies the layout by which the sender chose the receiver
     16  kinds             u8 each, as in ``batch``
     ..  digests
     ..  ttl_ms            i64 each, -1 for none
@@ -43,7 +48,7 @@ Reads (READS)::
     8   digests
     ..  fingerprints      u64 each, 0 for nothing
 
-Differences (READS' reply): empty where all are the same, else::
+Differences (READS' reply): empty if all fingerprints match, else::
 
     0   statuses          u8 each (``replica``: SAME, DIFFERENT, UNREADABLE)
     ..  set lengths       u32 each
@@ -143,7 +148,7 @@ def pass_sets(batch: Batch, index: Buffer, reason: int) -> bytes:
 
 
 def join_sets(scans: Sequence[Scan], reason: int) -> bytes:
-    """The packet of version sets that an engine has packed (``scan_packed``); ``b""`` for none."""
+    """Encode version sets straight from the engine's ``scan_packed``. Returns ``b""`` if there are none."""
     for count, digests, name_lengths, set_lengths, *_ in scans:
         if (len(digests), len(name_lengths), len(set_lengths)) != (16 * count, 4 * count, 4 * count):
             raise ValueError("digests and lengths are not those of so many sets")
@@ -177,7 +182,7 @@ def encode_operations(batch: Batch, index: Buffer, timeout_ms: int, layout: int)
 
 
 def encode_reads(batch: Batch, index: Buffer) -> bytes:
-    """Reads of a batch, each with the fingerprint of the set that its address had before the batch."""
+    """Encode reads, each with the fingerprint of the version set that its address had before the batch."""
     chosen = _chosen(batch, index)
     prints = numbers(batch.before, "Q")
     for i, previous in enumerate(numbers(batch.previous, "i")):
@@ -193,7 +198,7 @@ def encode_reads(batch: Batch, index: Buffer) -> bytes:
 
 
 def encode_answers(batch: Batch, first: int, stop: int, failures: bytes = b"") -> bytes:
-    """Statuses of operations ``first`` <= i < ``stop``, and values of those that are done."""
+    """Encode the statuses of operations ``first`` <= i < ``stop``, and the values of those that are OK."""
     batch._check()
     batch._check_stretch(first, stop)
     starts, lengths = numbers(batch.value_starts, "q"), numbers(batch.value_lengths, "q")
@@ -209,7 +214,7 @@ def encode_answers(batch: Batch, first: int, stop: int, failures: bytes = b"") -
 
 
 def encode_differences(compared: Compared, first: int, stop: int) -> bytes:
-    """The answer to reads ``first`` <= i < ``stop``; ``b""`` where all are the same."""
+    """Encode the reply to reads ``first`` <= i < ``stop``. It is empty if all fingerprints match."""
     status, sets, set_offsets = compared
     offsets = numbers(set_offsets, "q")
     if not 0 <= first <= stop <= min(len(status), len(offsets) - 1):
@@ -227,14 +232,14 @@ def encode_differences(compared: Compared, first: int, stop: int) -> bytes:
 
 
 class _Reader:
-    """Takes the parts of a packet in order."""
+    """A bounds-checked cursor over a packet."""
 
-    def __init__(self, packet: bytes, header: struct.Struct, least: int) -> None:
+    def __init__(self, packet: bytes, header: struct.Struct, operation_bytes_min: int) -> None:
         if len(packet) < header.size:
             raise ProtocolError("a packet is shorter than its header")
         self.fields = header.unpack_from(packet)
         self.count: int = self.fields[0]
-        if not 1 <= self.count <= (len(packet) - header.size) // least:
+        if not 1 <= self.count <= (len(packet) - header.size) // operation_bytes_min:
             raise ProtocolError("a packet's count does not fit its length")
         self._packet = packet
         self._at = header.size
@@ -247,24 +252,24 @@ class _Reader:
 
     def each(self, code: str) -> list[int]:
         """Read one number for each operation."""
-        form = struct.Struct(f"<{self.count}{code}")
-        return list(form.unpack(self.take(form.size)))
+        column = struct.Struct(f"<{self.count}{code}")
+        return list(column.unpack(self.take(column.size)))
 
     def digests(self) -> list[bytes]:
         taken = self.take(16 * self.count)
         return [taken[16 * i : 16 * i + 16] for i in range(self.count)]
 
     def slices(self, lengths: list[int]) -> list[tuple[int, int]]:
-        """Start in the packet, and length, of each operation's next slice."""
-        found = []
+        """Skip one slice of each given length, and return their (start, length) in the packet."""
+        slices = []
         for length in lengths:
-            found.append((self._at, length))
+            slices.append((self._at, length))
             self.take(length)
-        return found
+        return slices
 
     def names(self, lengths: list[int]) -> list[tuple[int, int]]:
-        found = self.slices(lengths)
-        for start, length in found:
+        slices = self.slices(lengths)
+        for start, length in slices:
             name = self._packet[start : start + length]
             try:
                 bucket = bucket_length(name)
@@ -272,7 +277,7 @@ class _Reader:
                 bucket = 0
             if not bucket:
                 raise ProtocolError("a packet holds a name that is none of an address")
-        return found
+        return slices
 
     def end(self) -> None:
         if self._at != len(self._packet):
@@ -287,10 +292,10 @@ class _Operation(NamedTuple):
     ttl_ms: int
 
 
-def _readers(packets: list[bytes], header: struct.Struct, least: int) -> list[_Reader]:
+def _readers(packets: list[bytes], header: struct.Struct, operation_bytes_min: int) -> list[_Reader]:
     if not packets:
         raise ValueError("no packets")
-    readers = [_Reader(packet, header, least) for packet in packets]
+    readers = [_Reader(packet, header, operation_bytes_min) for packet in packets]
     if sum(reader.count for reader in readers) > COUNT_MAX:
         raise ProtocolError(f"packets hold more than {COUNT_MAX} operations")
     return readers
@@ -322,7 +327,9 @@ def decode_sets(packets: list[bytes]) -> tuple[Batch, list[int], list[int], list
         owners.append(reader.take(owner_length))
         digests, names, sets = reader.digests(), reader.each("I"), reader.each("I")
         slices = zip(digests, reader.names(names), reader.slices(sets), strict=True)
-        parts.append([_Operation(MERGE, digest, name, one, -1) for digest, name, one in slices])
+        parts.append(
+            [_Operation(MERGE, digest, name, version_set, -1) for digest, name, version_set in slices]
+        )
         reader.end()
     batch, stops = _batch_of(packets, parts)
     return batch, stops, reasons, owners
@@ -380,21 +387,21 @@ def take_answers(batch: Batch, index: Buffer, packet: bytes, wanted: Buffer | No
     reader.end()
     if sum(lengths) != value_bytes:
         raise ProtocolError("an answer does not fit its values")
-    for i, one, value in zip(chosen, status, values, strict=True):
-        if one > FAILED or (value and one != OK):
+    for i, outcome, value in zip(chosen, status, values, strict=True):
+        if outcome > FAILED or (value and outcome != OK):
             raise ProtocolError("an answer has a status that there is not, or a value without one")
-        if one == NOTHING and batch.kinds[i] in (SET, APPEND, SCORE):
+        if outcome == NOTHING and batch.kinds[i] in (SET, APPEND, SCORE):
             raise ProtocolError("an answer to a write says that there is no value")
-        if one == OK and batch.kinds[i] == LOOK and len(value) != 16:
+        if outcome == OK and batch.kinds[i] == LOOK and len(value) != 16:
             raise ProtocolError("an answer to a LOOK does not hold two numbers")
-        if one == FAILED and not failures:
+        if outcome == FAILED and not failures:
             raise ProtocolError("an answer tells of a failure and not why")
-    marks = [1] * len(chosen) if wanted is None else numbers(wanted, "B")
-    if len(marks) < len(chosen):
-        raise ValueError(f"wanted has {len(marks)} bytes, {len(chosen)} are needed")
-    for i, one, value, mark in zip(chosen, status, values, marks, strict=False):
+    is_wanted = [1] * len(chosen) if wanted is None else numbers(wanted, "B")
+    if len(is_wanted) < len(chosen):
+        raise ValueError(f"wanted has {len(is_wanted)} bytes, {len(chosen)} are needed")
+    for i, outcome, value, mark in zip(chosen, status, values, is_wanted, strict=False):
         if mark:
-            batch.answer(i, one, value)
+            batch.answer(i, outcome, value)
     return failures
 
 
@@ -407,6 +414,6 @@ def decode_differences(packet: bytes, count: int) -> list[tuple[int, int, bytes]
     for length in lengths:
         sets.append(packet[at : at + length])
         at += length
-    if at != len(packet) or any(one > UNREADABLE for one in status):
+    if at != len(packet) or any(outcome > UNREADABLE for outcome in status):
         raise ProtocolError("an answer to reads does not fit its lengths")
-    return [(i, one, sets[i]) for i, one in enumerate(status) if one]
+    return [(i, outcome, sets[i]) for i, outcome in enumerate(status) if outcome]

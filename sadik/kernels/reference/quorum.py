@@ -1,5 +1,14 @@
-"""Quorums of a batch: routes each operation to its nodes, counts their replies, and decides it.
+"""Quorum coordination for a batch: routes each operation, counts the replies, and decides the outcome.
 
+``node/coordinator/`` creates one ``Tally`` per batch, and calls it in this order:
+
+1. ``route`` sets each operation's *place* (who coordinates it, see ``batch``) and the replies that it needs.
+2. After the local replica has run its operations, ``ask`` lists the *shares*: the requests to other nodes.
+3. ``settle`` counts each reply or failure, until every operation is *decided*: it has or cannot get a quorum.
+
+An *owner* is a primary, and its *asked* node is that primary or its fallback. The *next* or *following*
+replicas are those after a rebalancing. A *run* is a range of operations that is answered together. Updated
+keys are tracked by ``mark_of``, a 12-bit hash, so a few other keys may be treated like them.
 ``quorum_rule.py`` has the rule that decides, and explains the *replica sets* in which replies are counted.
 """
 
@@ -34,7 +43,7 @@ from sadik.kernels.reference.batch import (
 from sadik.kernels.reference.quorum_rule import has_quorum, primaries_needed
 from sadik.kernels.reference.typed import HASH
 
-# Shares: what a node is asked to do for a batch.
+# Kinds of shares. A share is the part of a batch that one node is asked to handle.
 FORWARD: Final = 0
 """The node coordinates the operations."""
 WRITE: Final = 1
@@ -63,7 +72,7 @@ READER: Final = 2
 AS_FALLBACK: Final = 3
 """This node coordinates the batch as a fallback for all primaries."""
 ASKED: Final = 4
-"""The batch's keys were just read from R replicas (place ASKING). So its reads ask no other node."""
+"""The batch's keys were just read from R replicas (place ASKING), so its reads need no other node."""
 
 # Bits that ``route`` returns.
 NO_QUORUM: Final = 1
@@ -77,7 +86,7 @@ CROSS_SITE: Final = 8
 HAS_UPDATES: Final = 16
 """This node coordinates some writes that only the node in ``updaters`` may coordinate."""
 
-# Replica sets, as bits. Pairs of current and next replicas follow: the local voters, and then each site.
+# Replica sets, as bits. Higher bits are (current, next) pairs: first the local voters, then each site.
 ALL: Final = 1
 PRIMARIES: Final = 2
 NEXT: Final = 4
@@ -100,23 +109,22 @@ _NO_NODES: Final[tuple[list[int], list[int]]] = [], []
 
 
 class Table:
-    """The routing table for buckets with ``n`` replicas: the nodes of each partition, in one node's view.
+    """This node's routing table for buckets with ``n`` replicas: the nodes of each partition.
 
     Args:
         me: This node's number, or -1.
         primaries, reachable: uint16, (partitions, n): each primary, and the node that is asked for it. That
             is the primary itself, a fallback, or 0xffff for none.
         coordinators: uint16, (partitions,).
-        next_n, next_primaries, next_reachable: The replicas after a move, which get writes but no reads.
-            ``next_n`` is 0 without a move.
-        sites: uint8, (nodes,): the site of each, numbered by distance from this node, whose own is 0. None:
-            all are in one.
-        updaters: uint16, (partitions,): the coordinator of all operations of a client's batch on a key if
-            clients act on the answer of one: an update, an ADD, a DELETE, or a MAKE of a set or sorted set.
-            0xffff holds the partition's updates back, and so does another node for a forwarded update.
-            None: ``coordinators``.
-        local, next_local: uint16, (partitions, 2): a bit for each place whose reply counts for ``LOCAL``, and
-            the replies needed. None: a majority of all replicas.
+        next_n, next_primaries, next_reachable: The replicas after a rebalancing, which get writes but no
+            reads. ``next_n`` is 0 if none is in progress.
+        sites: uint8, (nodes,): each node's site, numbered by distance; this node's is 0. None: a single site.
+        updaters: uint16, (partitions,): the only node that may coordinate a key on which a client's batch has
+            a read-modify-write: an update, an ADD, a DELETE, or a MAKE of a set or sorted set. It coordinates
+            all of the batch's operations on that key. Updates are held back if this is 0xffff, or if they
+            were forwarded here and this is another node. None: use ``coordinators``.
+        local, next_local: uint16, (partitions, 2): a bit mask of the replicas whose replies count for
+            ``LOCAL`` (the voters), and the replies needed. None: a majority of all replicas.
         read_local: Replaces ``local`` for reads.
     Raises:
         ValueError: Numbers out of range; sites of ``SITES_MAX`` or more.
@@ -153,7 +161,7 @@ class Table:
             if next_primaries is None or next_reachable is None:
                 raise TypeError("the next replicas are missing")
             self._next_replicas = self._pairs(next_primaries, next_reachable, next_n)
-        self._local = [self._local_quorums(one) for one in (local, next_local)]
+        self._local = [self._local_quorums(quorums) for quorums in (local, next_local)]
         self._site = [0] * nodes if sites is None else numbers(sites, "B")[:nodes]
         if len(self._site) < nodes or max(self._site, default=0) >= SITES_MAX:
             raise ValueError(f"sites are numbered below {SITES_MAX}, one for each of {nodes} nodes")
@@ -165,16 +173,16 @@ class Table:
         """The voters of each partition as bits, and the replies needed."""
         if source is None:
             return []
-        found = numbers(source, "H")[: 2 << self._partition_bits]
-        if len(found) < 2 << self._partition_bits or max(found[1::2]) > _N_MAX:
+        flat = numbers(source, "H")[: 2 << self._partition_bits]
+        if len(flat) < 2 << self._partition_bits or max(flat[1::2]) > _N_MAX:
             raise ValueError("each partition needs a local quorum of 0 to 16")
-        return list(zip(found[::2], found[1::2], strict=True))
+        return list(zip(flat[::2], flat[1::2], strict=True))
 
     def _voters(self, following: int, partition: int) -> list[tuple[int, int]]:
-        """The owner and the asked node of each place that counts in a local quorum."""
+        """The (owner, asked node) pairs whose replies count in a local quorum."""
         bits = self._local[following][partition][0] if self._local[following] else 0
         pairs = zip(*(self._next_replicas if following else self._replicas)[partition], strict=True)
-        return [pair for place, pair in enumerate(pairs) if bits >> place & 1]
+        return [pair for position, pair in enumerate(pairs) if bits >> position & 1]
 
     def _pairs(self, primaries: Buffer, reachable: Buffer, n: int) -> list[tuple[list[int], list[int]]]:
         """The primaries of each partition, and the nodes that are asked for them."""
@@ -187,12 +195,12 @@ class Table:
     def _rows(self, source: Buffer, width: int) -> list[list[int]]:
         """The numbers of nodes, a row for each partition."""
         partitions = 1 << self._partition_bits
-        found = numbers(source, "H")[: partitions * width]
-        if len(found) < partitions * width:
-            raise ValueError(f"{len(found)} numbers are too few for {partitions} partitions")
-        if any(node != _NOBODY and node >= self.nodes for node in found):
+        flat = numbers(source, "H")[: partitions * width]
+        if len(flat) < partitions * width:
+            raise ValueError(f"{len(flat)} numbers are too few for {partitions} partitions")
+        if any(node != _NOBODY and node >= self.nodes for node in flat):
             raise ValueError(f"a table names a node beyond {self.nodes}")
-        return [found[width * i : width * (i + 1)] for i in range(partitions)]
+        return [flat[width * i : width * (i + 1)] for i in range(partitions)]
 
     def _partition(self, digest: bytes) -> int:
         return int.from_bytes(digest[:2], "big") >> (16 - self._partition_bits)
@@ -209,14 +217,14 @@ class _Count:
 
 
 class Tally:
-    """The replies to one batch.
+    """Routes the operations of one batch, and counts their replies towards their quorums.
 
     Args:
         stops: The end of each run of operations. A run is reported when all its operations are decided.
     Attributes:
-        missed: Operations that have not reached their quorum; their status is FAILED.
-        reads, writes: Operations that are coordinated here.
-        waiting: Those of them that are not decided.
+        missed: The number of operations that failed to reach their quorum. Their status is FAILED.
+        reads, writes: The numbers of operations that this node coordinates.
+        waiting: The number of those that are not decided yet.
     """
 
     def __init__(self, batch: Batch, stops: list[int]) -> None:
@@ -253,11 +261,11 @@ class Tally:
         next_w: int = 0,
         next_pw: int = 0,
     ) -> int:
-        """Give operations ``first`` <= i < ``stop`` their places; those with place END stay as they are.
+        """Set the places of operations ``first`` <= i < ``stop``, skipping those whose place is END.
 
-        A key is read first if it has an update, or two kinds of writes on one address. All operations on such
-        a key get the place ASKING instead of HERE, unless this node is alone. They get the place END and the
-        status AGAIN if no primary can take them in a batch. So do all on a key whose update is held back.
+        A key must be read from its replicas first if it has an update, or two kinds of writes on one address.
+        All its operations then get ASKING instead of HERE, unless the cluster has one node. They get END and
+        the status AGAIN if no primary can run them in a batch, or if the key's update is held back.
 
         Args:
             are_updates: All operations belong to updates, whatever their kinds.
@@ -265,7 +273,7 @@ class Tally:
         Returns:
             The bits NO_QUORUM to HAS_UPDATES. A refused operation has END and FAILED.
         """
-        batch, found = self.batch, 0
+        batch, bits = self.batch, 0
         batch._check_stretch(first, stop)
         quorums = [r, w, next_w, *(max(quorum, EACH) if quorum >= 0 else -99 for quorum in (pr, pw, next_pw))]
         if not all(EACH <= quorum <= _N_MAX for quorum in quorums):
@@ -290,13 +298,13 @@ class Tally:
                 batch.places[i] = HERE
                 continue
             need, partition = self._counts[i].needed, table._partition(batch.digest(i))
-            coordinator, own = self._coordinator_of(i, table), table if write else table._for_reads
+            coordinator, view = self._coordinator_of(i, table), table if write else table._for_reads
             if coordinator != _NOBODY:
                 is_strict = updates or any(table._site)
-                _set_needs(need, 0, own, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
+                _set_needs(need, 0, view, partition, *((w, pw) if write else (r, pr)), not write, is_strict)
                 if write and table.next_n:
                     _set_needs(need, 1, table, partition, next_w, next_pw, False, is_strict)
-            place, bit = _place(own, partition, coordinator, need, source)
+            place, bit = _place(view, partition, coordinator, need, source)
             if mark_of(batch.digest(i)) in self._asking:
                 if place == HERE and table.nodes > 1:
                     place = ASKING
@@ -306,12 +314,12 @@ class Tally:
                     batch.places[i], batch.status[i] = END, AGAIN
                     continue
             batch.places[i] = place
-            found |= bit | HAS_UPDATES * (updates and write and place == HERE)
+            bits |= bit | HAS_UPDATES * (updates and write and place == HERE)
             if place == END:
                 batch.status[i] = FAILED
-            elif _farthest_asked(need, 0, own, partition):
-                found |= CROSS_SITE
-        return found
+            elif _farthest_asked(need, 0, view, partition):
+                bits |= CROSS_SITE
+        return bits
 
     def _coordinator_of(self, i: int, table: Table) -> int:
         digest = self.batch.digest(i)
@@ -322,7 +330,7 @@ class Tally:
         return table._coordinators[partition]
 
     def _is_held(self, i: int, table: Table) -> bool:
-        """Whether an operation's key has an update without a coordinator, or one for another node."""
+        """Whether an operation's key has an update that has no updater, or was forwarded to another node."""
         digest = self.batch.digest(i)
         if not table._updaters or mark_of(digest) not in self._updated:
             return False
@@ -332,7 +340,7 @@ class Tally:
         return updater != table.me and _is_update(self.batch, i)
 
     def ask(self, pending: bool = False) -> list[tuple[int, int, int, int, bytes]]:
-        """Count the finished work of this node's replica, and list the requests for the other nodes.
+        """Count the local replica's results towards the quorums, and list the requests for other nodes.
 
         Args:
             pending: This node's writes count only once they are synced to disk.
@@ -369,31 +377,31 @@ class Tally:
         self.writes += write
         self.reads += not write
         if not batch.set(i) if write else batch.status[i] > NOTHING or self._knows_enough:
-            # The own replica has refused it, has nothing to write, or knows the answer.
+            # Nothing to wait for: the local replica refused it, wrote nothing, or has read a quorum.
             count.needed = [0] * len(count.needed)
             return []
         shares = []
         owners, asked = table._replicas[partition]
         next_owners, next_asked = table._next_replicas[partition] if write else _NO_NODES
         if batch.places[i] == HERE:
-            # A fallback has written hints, even if it is a primary among the next replicas.
+            # A fallback stored the write as a hint, so it is no primary even among the next replicas.
             is_primary = me in owners
-            own = ALL | PRIMARIES * is_primary
+            own_sets = ALL | PRIMARIES * is_primary
             if me in next_asked:
-                own |= NEXT | NEXT_PRIMARIES * (is_primary and me in next_owners)
-            mine = [owner for owner, node in zip(owners, asked, strict=True) if node == me]
+                own_sets |= NEXT | NEXT_PRIMARIES * (is_primary and me in next_owners)
+            served = [owner for owner, node in zip(owners, asked, strict=True) if node == me]
             copy = min(
-                mine, key=lambda owner: (owner != me, table._site[owner] != table._site[me]), default=me
+                served, key=lambda owner: (owner != me, table._site[owner] != table._site[me]), default=me
             )
-            own = self._with_site(own, table, partition, copy, me)
+            own_sets = self._with_site(own_sets, table, partition, copy, me)
             if write and pending:
-                shares.append((DISK, table.nodes, -1, own))
+                shares.append((DISK, table.nodes, -1, own_sets))
             else:
-                _count(count.received, own, 1)
-        now = list(zip(owners, asked, strict=True))
+                _count(count.received, own_sets, 1)
+        current = list(zip(owners, asked, strict=True))
         following = list(zip(next_owners, next_asked, strict=True))
         farthest = SITES_MAX if write else _farthest_asked(count.needed, 0, table, partition)
-        for owner, node in now:
+        for owner, node in current:
             sets = ALL | NEXT * ((owner, node) in following)
             if node == me:
                 continue
@@ -403,19 +411,19 @@ class Tally:
                 continue
             is_primary = node == owner
             sets = self._with_site(sets | (sets << 1) * is_primary, table, partition, owner, node)
-            what = READ if table._site[node] <= farthest else SPARE
-            if not is_primary and what == READ:
-                live = sum(one == other != _NOBODY for one, other in now)
-                what = SPARE if 0 < count.needed[0] <= live else READ
+            share = READ if table._site[node] <= farthest else SPARE
+            if not is_primary and share == READ:
+                live = sum(primary == other != _NOBODY for primary, other in current)
+                share = SPARE if 0 < count.needed[0] <= live else READ
             if write:
-                what = WRITE if is_primary else HINT
-            shares.append((what, node, -1 if is_primary else owner, sets))
+                share = WRITE if is_primary else HINT
+            shares.append((share, node, -1 if is_primary else owner, sets))
         for owner, node in following:
-            if owner == _NOBODY or (owner, node) in now:
+            if owner == _NOBODY or (owner, node) in current:
                 continue
             if node in (me, _NOBODY):
-                # An owner without a fallback among the current replicas has its hint already.
-                if (owner, _NOBODY) not in now:
+                # An owner that is also a current replica without a fallback is listed as MISSING already.
+                if (owner, _NOBODY) not in current:
                     shares.append((MISSING, owner, -1, 0))
             elif node == owner:
                 sets = self._with_site(NEXT | NEXT_PRIMARIES, table, partition, owner, node)
@@ -502,20 +510,20 @@ class Tally:
 
 
 def _count(numbers: list[int], sets: int, change: int) -> None:
-    """Add to the numbers of these replica sets."""
+    """Add ``change`` to the count of each replica set in the bit mask ``sets``."""
     for which in range(len(numbers)):
         if sets >> which & 1:
             numbers[which] += change
 
 
 def _must_ask(batch: Batch, i: int) -> bool:
-    """True for an update, and for a write behind a write of another kind on its address."""
+    """Whether the key must be read first: for an update, or a write after one of another kind."""
     kind, before = batch.kinds[i], item(batch.previous, "i", i)
     return bool(kind & UPDATES or (kind & WRITES and before >= 0 and batch.kinds[before] != kind))
 
 
 def _is_update(batch: Batch, i: int) -> bool:
-    """Whether clients act on the answer of an operation: an update, a delete, or an addition."""
+    """Whether clients act on an operation's result, so that one node must coordinate all such operations."""
     kind = batch.kinds[i]
     if kind == MAKE:
         return batch.payload(i) != bytes((HASH,))
@@ -559,8 +567,8 @@ def _farthest_asked(need: list[int], following: int, table: Table, partition: in
     ]
     for site, count in enumerate(need[_SITE_SETS + following :: 2]):
         if count:
-            there = [node for owner, node in live if table._site[owner] == table._site[node] == site]
-            groups.append((count, there))
+            in_site = [node for owner, node in live if table._site[owner] == table._site[node] == site]
+            groups.append((count, in_site))
     farthest = 0
     for count, nodes in groups:
         sites = [0, *sorted(table._site[node] for node in nodes if node != _NOBODY)]
@@ -569,10 +577,10 @@ def _farthest_asked(need: list[int], following: int, table: Table, partition: in
 
 
 def _place(table: Table, partition: int, coordinator: int, need: list[int], source: int) -> tuple[int, int]:
-    """An operation's place, and the bit that ``route`` gives for it."""
+    """Choose an operation's place. Also returns the bit that it adds to the result of ``route``."""
     owners, asked = table._replicas[partition]
     if coordinator == _NOBODY or SITES_MAX in [
-        _farthest_asked(need, one, table, partition) for one in (0, 1)
+        _farthest_asked(need, following, table, partition) for following in (0, 1)
     ]:
         return END, NO_QUORUM
     if source == READER:

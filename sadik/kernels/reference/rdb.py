@@ -1,4 +1,4 @@
-"""The loops over the bytes of Redis' RDB format."""
+"""Byte-level decoders for Redis' RDB format, used by ``sadik/rdb``: CRC-64, LZF and listpacks."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def lzf_expand(packed: bytes, length: int) -> bytes:
     """
     if sum(count for count, _, _ in _runs(packed)) != length:
         raise ValueError(_BAD_LZF)
-    made = bytearray()
+    expanded = bytearray()
     for count, distance, stop in _runs(packed):
         if distance:
-            made += (made[-distance:] * (count // distance + 1))[:count]
+            expanded += (expanded[-distance:] * (count // distance + 1))[:count]
         else:
-            made += packed[stop - count : stop]
-    return bytes(made)
+            expanded += packed[stop - count : stop]
+    return bytes(expanded)
 
 
 def listpack_items(packed: bytes, count_max: int) -> list[bytes]:

@@ -1,9 +1,16 @@
 # This file has over 600 lines because it also documents the native kernel.
-"""A replica's loops over version sets: apply a batch, merge other nodes' writes, and answer their reads.
+"""The local replica's loops over version sets: the core of the read and write paths.
 
-``versions`` defines version sets, their encoding and fingerprints. ``stored`` is what an engine's
-``read_batch`` has given for the first operations of a batch. All cost tens of nanoseconds per operation
-and the copy of what they return; no Python object per operation.
+``apply`` runs client operations on the coordinator's own replica. ``merge`` merges the version sets that
+other nodes send. ``compare_batch`` answers a coordinator's read by comparing fingerprints. None of them does
+I/O: the caller reads ``stored`` from the engine first, and stores the batch's ``sets`` afterwards.
+
+``stored`` is the result of the engine's ``read_batch``, which may cover only the first operations of a batch.
+``versions`` defines version sets (*sets*), their encoding and fingerprints, and ``typed`` defines counters,
+collections and ``bottom``. An operation that a kernel cannot complete gets the status AGAIN, and its
+command's handler runs instead.
+
+Cost: tens of nanoseconds per operation plus a copy of the result, and no Python object per operation.
 """
 
 from __future__ import annotations
@@ -87,9 +94,9 @@ INVALID: Final = 2
 LIMIT: Final = 3
 """The merged set would exceed what the format holds."""
 CLOCK: Final = 4
-"""The incoming version set has a stamp beyond ``stamp_limit``.
+"""The incoming version set has a timestamp beyond ``stamp_limit``, too far in the future.
 
-If the stored set is beyond that limit already, stamps up to 2**32 above it are accepted.
+If the stored set is beyond that limit already, timestamps up to 2**32 above its own are accepted.
 """
 
 _STORED, _ABSENT, _ERROR = range(3)
@@ -106,8 +113,11 @@ Stored: TypeAlias = tuple[int, Buffer, Buffer, Buffer]
 
 
 class Compared(NamedTuple):
-    """Answers to a read: ``sets[set_offsets[i]:set_offsets[i + 1]]`` (int64, count + 1) where status is
-    DIFFERENT."""
+    """The result of ``compare_batch``.
+
+    If ``status[i]`` is DIFFERENT, the local version set is ``sets[set_offsets[i]:set_offsets[i + 1]]``. The
+    offsets are count + 1 int64.
+    """
 
     status: bytearray
     sets: bytearray
@@ -120,7 +130,7 @@ def _check_uint64(number: int, name: str) -> None:
 
 
 def _sets_of(count: int, status: Buffer, data: Buffer, offsets: Buffer) -> list[bytes | None]:
-    """The stored sets: ``b""`` for nothing, None where one cannot be read."""
+    """Split an engine's read into version sets: ``b""`` for an absent key, None for an unreadable one."""
     states, bounds, content = numbers(status, "B")[:count], numbers(offsets, "q")[: count + 1], bytes(data)
     if len(states) < count or len(bounds) < count + 1:
         raise ValueError(f"what was read is too short for {count} operations")
@@ -128,11 +138,11 @@ def _sets_of(count: int, status: Buffer, data: Buffer, offsets: Buffer) -> list[
         raise ValueError("a stored status must be STORED, ABSENT or ERROR")
     if bounds != sorted(bounds) or bounds[0] < 0 or bounds[-1] > len(content):
         raise ValueError("stored offsets must ascend within the data")
-    found: list[bytes | None] = []
+    sets: list[bytes | None] = []
     for i, state in enumerate(states):
-        one = content[bounds[i] : bounds[i + 1]] if state == _STORED else b""
-        found.append(one if state != _ERROR and _is_set(one) else None)
-    return found
+        encoded = content[bounds[i] : bounds[i + 1]] if state == _STORED else b""
+        sets.append(encoded if state != _ERROR and _is_set(encoded) else None)
+    return sets
 
 
 def _is_set(data: bytes) -> bool:
@@ -144,15 +154,15 @@ def _is_set(data: bytes) -> bool:
 
 
 def _open(batch: Batch, stored: Stored) -> list[bytes | None]:
-    """The stored sets of the operations that were read for; checks the batch as well."""
+    """Validate the batch, and return the stored version sets of the operations that ``stored`` covers."""
     batch._check()
     taken, status, data, offsets = stored
     if not 0 <= taken <= batch.count:
         raise ValueError("more was read than the batch has operations")
-    held = _sets_of(taken, status, data, offsets)
+    stored_sets = _sets_of(taken, status, data, offsets)
     if any(not -1 <= before < i for i, before in enumerate(numbers(batch.previous, "i")[:taken])):
         raise ValueError("previous must be -1 or the index of an earlier write")
-    return held
+    return stored_sets
 
 
 def _payloads(batch: Batch, count: int) -> list[bytes]:
@@ -190,113 +200,119 @@ def apply(
     series_earliest: int = 0,
     run_context: Callable[[int, bytes | None], tuple[bytes, bytes] | None] | None = None,
 ) -> int:
-    """Run a batch's reads and writes on version sets in arrival order: the one loop of the data path.
+    """Run a batch's reads and writes on their version sets, in arrival order. This is the main data path.
 
-    A read finds the newest live value as ``versions.newest`` does; a SET is ``event(current, None, ...)`` of
-    a string, a DELETE of a tombstone. An operation sees the set that the latest write before it on its
-    address has made, else what is stored. The stamp of a write is the least that is >= stamp_first + i and
-    greater than all it knows and its floor. A SET takes the last operation's i, unless the next write of its
-    address is a SET, too. A write is minted under ``versions.ephemeral(actor)`` where all that
-    it replaces expires no later than it does, as a tombstone then does, too. Behind an operation
-    that was refused (LIMIT before CLOCK) or is AGAIN, those on its key and on the elements of that are AGAIN.
-    Operations with another place than HERE are left alone.
+    An operation sees the version set produced by the last earlier write to its address, or else the stored
+    one. Operations whose place is not HERE are skipped. A read finds the newest live value, as
+    ``versions.newest`` does. A SET is ``event(current, None, ...)`` with a string, and a DELETE the same with
+    a tombstone.
 
-    An ADD continues the actor's total (``typed.increment``), and GET finds the sum as text. Operations on
-    elements stand behind the KEY of their key: they see what is above its bottom. AGAIN is the status of what
-    needs more: a key of another type, a sum that is not a 64-bit integer.
+    The timestamp of write i is the smallest that is >= ``stamp_first`` + i, and greater than every timestamp
+    in its version set and than the flush timestamp. A SET uses the i of the last operation, unless the next
+    write to its address is a SET too. A write uses the actor ``versions.ephemeral(actor)`` if everything that
+    it replaces expires no later than the write does. A tombstone then gets an expiry too.
 
-    An update runs on the set that is here, so the other replicas must have been asked before. An APPEND keeps
-    the expiry and metadata of the value. It is AGAIN for a counter, for a result above ``value_bytes_max``,
-    and once the APPENDs before it have made 4 MiB of sets. A SCORE continues the actor's total.
+    Once an operation is refused (LIMIT takes precedence over CLOCK) or is AGAIN, all later operations on its
+    key and that key's elements are AGAIN, which keeps them in order.
+
+    An ADD extends the actor's counter total (``typed.increment``), and a GET returns the sum as text.
+    Operations on elements must follow a KEY operation for their key, and see only what is above its
+    ``bottom``. Anything more complex is AGAIN, such as a key of another type or a sum that is not a 64-bit
+    integer.
+
+    An update runs on the local version set, so the caller must have read the key from the other replicas
+    before. An APPEND keeps the value's expiry and metadata. It is AGAIN for a counter, for a result longer
+    than ``value_bytes_max``, and once earlier APPENDs have produced 4 MiB of version sets. A SCORE extends
+    the actor's total.
 
     Args:
-        stamp_first: First of ``batch.count`` stamps reserved for this batch.
-        stamp_limit: Greatest stamp that may be minted now. Where a key, or its floor, is beyond it, the key
-            goes on from there: its writes get the next stamp.
-        asks: Other replicas may know more. A KEY that finds nothing and has a MAKE behind it then gets the
-            place ASKING. So do the later operations on its key, and on a few other keys, unless they are
-            AGAIN.
-        stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the least stamp from this one
-            on that is above all it knows, its floor, and the expiry of a counter or collection. It is
-            also the ``dot_earliest`` of ``typed.increment`` for an ADD.
+        stamp_first: The first of ``batch.count`` timestamps reserved for this batch.
+        stamp_limit: The greatest timestamp that may be issued now. If a key or its flush timestamp is beyond
+            it already, writes to that key continue from there with the next timestamp.
+        asks: Other replicas may have data that this one lacks. A KEY that finds nothing and is followed by a
+            MAKE then gets the place ASKING. So do the later operations on its key, and on the few keys with
+            the same ``mark_of``, unless they are AGAIN.
+        stamp_earliest: If it is not 0, a CLAIM or APPEND is backdated. It gets the smallest timestamp from
+            this one on that is above those in its version set, the flush timestamp, and the expiry of a
+            counter or collection. This is also the ``dot_earliest`` of ``typed.increment`` for an ADD.
         series_earliest: The ``earliest`` of ``typed.increment`` for an ADD.
         run_context: Runs a CONTEXT_GET or CONTEXT_PUT, given its index and its key's set (None if that is
             unreadable). It returns the answer and a put's new set, or None for AGAIN, and must not change the
-            columns. Puts, and gets behind a write of their key, share the 4 MiB of the APPENDs.
+            columns. Puts, and gets that follow a write to their key, share the 4 MiB budget of the APPENDs.
     Returns:
-        The greatest stamp minted, 0 when none was: the clock must not fall behind it.
+        The greatest timestamp issued, or 0 for none. The caller must advance its clock to it.
     Raises:
         ValueError: ``stored`` does not fit, or a column does not hold what it should. Nothing was done.
     """
-    held = _open(batch, stored)
+    stored_sets = _open(batch, stored)
     for number, name in ((actor, "actor"), (stamp_first, "stamp_first"), (stamp_limit, "stamp_limit")):
         _check_uint64(number, name)
     _check_uint64(stamp_earliest, "stamp_earliest")
     _check_uint64(series_earliest, "series_earliest")
     if not 0 <= now_ms < _TIME_LIMIT:
         raise ValueError("now_ms must be Unix milliseconds")
-    payloads = _payloads(batch, len(held))
+    payloads = _payloads(batch, len(stored_sets))
     _check_operations(batch, payloads)
     sets: list[bytes] = []
     # For each operation, the write whose version set later operations see; -1 for the stored set.
-    makers: list[int] = []
+    writers: list[int] = []
     # The offset of each write's value in `values`. Many reads of one large value share this copy.
     read_at: dict[int, int] = {}
     batch.values = bytearray()
     stamp_last = appended = 0
     key = _Key(columns.AGAIN, None, b"")
-    # Two digest bytes of each key with an operation that runs again. Its later operations do so, too.
+    # Two digest bytes of each key that has an operation to retry. Its later operations must be retried too.
     blocked: set[bytes] = set()
     asking: set[int] = set()
     answers: dict[int, bytes] = {}
-    replaced = {item(batch.previous, "i", i) for i in range(len(held)) if batch.kinds[i] == SET}
+    replaced = {item(batch.previous, "i", i) for i in range(len(stored_sets)) if batch.kinds[i] == SET}
     for i, payload in enumerate(payloads):
         before = item(batch.previous, "i", i)
-        maker = makers[before] if before >= 0 else -1
-        current = sets[maker] if maker >= 0 else held[i]
+        writer = writers[before] if before >= 0 else -1
+        current = sets[writer] if writer >= 0 else stored_sets[i]
         sets.append(b"")
-        makers.append(maker)
+        writers.append(writer)
         put(batch.before, "Q", i, fingerprint(batch.digest(i), current or b""))
         put(batch.after, "Q", i, fingerprint(batch.digest(i), current or b""))
         put(batch.due, "q", i, -1)
-        place = batch.digest(i)[4:6]
-        if batch.places[i] == HERE and mark_of(batch.digest(i)) in asking and place not in blocked:
+        key_hash = batch.digest(i)[4:6]
+        if batch.places[i] == HERE and mark_of(batch.digest(i)) in asking and key_hash not in blocked:
             batch.places[i] = ASKING
         if batch.places[i] != HERE:
             continue
         if batch.kinds[i] & columns.CONTEXTS:
             grows = batch.kinds[i] == columns.CONTEXT_PUT or before >= 0
-            waits = place in blocked or (grows and appended >= _APPENDED_MAX)
+            waits = key_hash in blocked or (grows and appended >= _APPENDED_MAX)
             if waits or run_context is None or (outcome := run_context(i, current)) is None:
                 batch.status[i] = columns.AGAIN
-                blocked.add(place)
+                blocked.add(key_hash)
                 continue
             answers[i], sets[i] = outcome
             appended += grows * sum(map(len, outcome))
             if sets[i]:
-                makers[i], stamp_last = i, max(stamp_last, stamp_max(sets[i]))
+                writers[i], stamp_last = i, max(stamp_last, stamp_max(sets[i]))
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
                 put(batch.due, "q", i, due(sets[i], current or b"", now_ms))
                 batch.flags[i] = FLAG_DEAD if is_dead(sets[i]) else 0
             continue
         status, view = columns.AGAIN, None
-        place_of_stamp = len(held) - 1 if batch.kinds[i] == SET and i not in replaced else i
+        place_of_stamp = len(stored_sets) - 1 if batch.kinds[i] == SET and i not in replaced else i
         clock = _Clock(
             actor, stamp_first + place_of_stamp, stamp_limit, stamp_earliest, series_earliest, now_ms
         )
-        if current is not None and place not in blocked:
+        if current is not None and key_hash not in blocked:
             status, view = _see(batch, i, current, key, clock)
         exists = view is not None and (view.value is not None or view.total is not None)
         text = b""
         if batch.kinds[i] == KEY:
             if status == columns.OK and view is not None and not view.kind:
                 status = columns.AGAIN if exists else columns.NOTHING
-            is_made = i + 1 < len(held) and batch.kinds[i + 1] == MAKE
+            has_make = i + 1 < len(stored_sets) and batch.kinds[i + 1] == MAKE
             expires = status == columns.OK and view is not None and view.expires_at_ms >= 0
-            if expires and is_made and may_lapse(current or b""):
-                # A hash whose fields have all expired begins anew, without its expiry.
+            if expires and has_make and may_lapse(current or b""):
+                # A hash whose fields have all expired is created anew, without its old expiry.
                 status = columns.AGAIN
-            if status == columns.NOTHING and asks and is_made:
+            if status == columns.NOTHING and asks and has_make:
                 asking.add(mark_of(batch.digest(i)))
                 batch.places[i] = ASKING
             key = _Key(status, view, batch.digest(i)[:8])
@@ -311,20 +327,20 @@ def apply(
             # The collection exists already. The KEY operation has reported any other type.
             status = columns.NOTHING
         elif status == columns.OK and view is not None and batch.kinds[i] in (GET, LOOK):
-            found = _text_of(view)
-            status, text = columns.AGAIN if found is None else columns.OK, found or b""
+            shown_text = _text_of(view)
+            status, text = columns.AGAIN if shown_text is None else columns.OK, shown_text or b""
         batch.status[i] = status
         if status > columns.NOTHING:
-            blocked.add(place)
+            blocked.add(key_hash)
         if status != columns.OK or view is None or current is None:
             continue
         if batch.kinds[i] & WRITES:
             write = {ADD: _add, SCORE: _score}.get(batch.kinds[i], _replace)
             batch.status[i], sets[i] = write(batch, i, current, view, payload, clock)
             if batch.status[i] != columns.OK:
-                blocked.add(place)
+                blocked.add(key_hash)
             if sets[i]:
-                makers[i] = i
+                writers[i] = i
                 put(batch.after, "Q", i, fingerprint(batch.digest(i), sets[i]))
                 stamp_last = max(stamp_last, stamp_max(sets[i]))
                 if batch.kinds[i] == APPEND:
@@ -337,11 +353,11 @@ def apply(
             batch.answer(i, columns.OK, column_of("q", (view.expires_at_ms, len(text))))
         elif batch.kinds[i] == GET:
             put(batch.value_lengths, "q", i, len(text))
-            put(batch.value_starts, "q", i, read_at.get(maker, len(batch.values)))
-            if maker not in read_at:
+            put(batch.value_starts, "q", i, read_at.get(writer, len(batch.values)))
+            if writer not in read_at:
                 batch.values += text
-            if maker >= 0:
-                read_at[maker] = item(batch.value_starts, "q", i)
+            if writer >= 0:
+                read_at[writer] = item(batch.value_starts, "q", i)
     batch._keep_sets(sets)
     for i, answer in answers.items():
         batch.answer(i, columns.OK, answer)
@@ -357,6 +373,8 @@ class _Key(NamedTuple):
 
 
 class _Clock(NamedTuple):
+    """The actor, timestamps and time that one write may use. See the arguments of ``apply``."""
+
     actor: int
     stamp_reserved: int
     stamp_limit: int
@@ -365,23 +383,24 @@ class _Clock(NamedTuple):
     now_ms: int
 
     def stamp(self, known: int) -> int:
-        """The stamp of a write on a set that knows ``known``; 0 where the clock is too far behind it."""
+        """Choose a write's timestamp, above ``known``. Returns 0 if that would exceed ``stamp_limit``."""
         stamp = max(self.stamp_reserved, known + 1)
         if stamp >= 2**64:
             return 0
         if stamp > self.stamp_limit:
-            # A clock that was ahead has written this key: it goes on from there.
+            # A clock that ran ahead has written this key. Continue from its timestamp, so that the key stays
+            # writable.
             return known + 1 if known > self.stamp_limit else 0
         return stamp
 
 
 def _is_stamped_after(current: bytes, view: View, clock: _Clock, expires_at_ms: int) -> bool:
-    """Whether the stamp of a write would lie after an expiry, which would then not end the write."""
+    """Whether a write's timestamp would lie after an expiry, so that the write would survive it."""
     return 0 <= expires_at_ms <= clock.stamp(max(stamp_max(current), view.bottom)) >> 16
 
 
 def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
-    """Whether an increment would begin a counter anew. Its handler first asks the other replicas."""
+    """Whether an increment would restart an expired counter. Its handler must then read a quorum first."""
     if view.expires_at_ms < 0:
         return view.value is None and view.total is None and next_expiry(current, -1) >= 0
     return _is_stamped_after(current, view, clock, view.expires_at_ms)
@@ -427,7 +446,7 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
 
 
 def _text_of(view: View) -> bytes | None:
-    """The value as clients see it; None where a counter stands on other text than a whole number."""
+    """The value as clients see it, or None if a counter's base is no integer, or its sum exceeds int64."""
     base = b"0" if view.value is None else view.value.payload
     if view.total is None:
         return base
@@ -444,8 +463,9 @@ def _text_of(view: View) -> bytes | None:
 def _add(
     batch: Batch, i: int, current: bytes, view: View, payload: bytes, clock: _Clock
 ) -> tuple[int, bytes]:
+    """Run an ADD, and return its status and the new version set."""
     if item(batch.ttl_ms, "q", i) >= 0 and view.value is None and view.total is None:
-        # A new counter in a bucket whose values expire.
+        # A new counter in a bucket with a default TTL is left to the handler.
         return columns.AGAIN, b""
     text = _text_of(view._replace(total=view.total or 0))
     if len(context(current)) >= ENTRIES_MAX or text is None or not _WHOLE.fullmatch(text):
@@ -464,6 +484,7 @@ def _add(
 def _score(
     batch: Batch, i: int, current: bytes, view: View, payload: bytes, clock: _Clock
 ) -> tuple[int, bytes]:
+    """Run a SCORE, and return its status and the new version set."""
     base = bytes(8) if view.value is None else view.value.payload
     if len(context(current)) >= ENTRIES_MAX or not is_decimal(payload) or len(base) != 8:
         return columns.AGAIN, b""
@@ -481,13 +502,14 @@ def _score(
 def _replace(
     batch: Batch, i: int, current: bytes, view: View, payload: bytes, clock: _Clock
 ) -> tuple[int, bytes]:
+    """Run a SET, CLAIM, APPEND, DELETE or MAKE, which supersede all siblings. Returns (status, new set)."""
     deletes, gone_at_ms, ttl_ms = batch.kinds[i] == DELETE, all_gone_at(current), item(batch.ttl_ms, "q", i)
     expires_at_ms = -1 if ttl_ms < 0 else clock.now_ms + ttl_ms
     metadata = b""
     if batch.kinds[i] == APPEND and view.value is not None:
         expires_at_ms, metadata = view.value.expires_at_ms, view.value.metadata
     if deletes:
-        # There is nothing to hide once all has expired.
+        # The tombstone may expire with the last value that it replaces: nothing is left to hide then.
         expires_at_ms = gone_at_ms or -1
     makes, kind = batch.kinds[i] == MAKE, 0
     writer = ephemeral(clock.actor) if 0 <= gone_at_ms <= expires_at_ms and not makes else clock.actor
@@ -505,72 +527,76 @@ def _replace(
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD
     elif makes:
         kind, payload = HEAD, struct.pack("<QQB", view.bottom, stamp, payload[0])
-    made = event(current, None, writer, stamp, flags, kind, expires_at_ms, metadata, payload)
-    put(batch.due, "q", i, due(made, current, clock.now_ms))
-    return columns.OK, made
+    new_set = event(current, None, writer, stamp, flags, kind, expires_at_ms, metadata, payload)
+    put(batch.due, "q", i, due(new_set, current, clock.now_ms))
+    return columns.OK, new_set
 
 
-def _hides_more(made: bytes, base: bytes) -> bool:
-    """Whether a write to a key has hidden elements or a total."""
-    before, after = view_of(base, 0, 0), view_of(made, 0, 0)
-    totals = [one.payload for one in decode(made)[1] if one.kind == TOTAL and len(one.payload) == 24]
+def _hides_more(new_set: bytes, base: bytes) -> bool:
+    """Whether a write to a key has hidden elements or a counter total, which are now garbage."""
+    before, after = view_of(base, 0, 0), view_of(new_set, 0, 0)
+    totals = [
+        value.payload for value in decode(new_set)[1] if value.kind == TOTAL and len(value.payload) == 24
+    ]
     if any(int.from_bytes(total[:8], "little") <= after.bottom for total in totals):
         return True
     return before.kind != 0 and after.bottom > before.bottom
 
 
-def _shows_swept(made: bytes, base: bytes) -> bool:
-    """Whether a collection is back whose elements a tombstone had hidden."""
-    before, after = view_of(base, 0, 0), view_of(made, 0, 0)
+def _shows_swept(new_set: bytes, base: bytes) -> bool:
+    """Whether a write makes a collection reappear whose elements a tombstone had hidden."""
+    before, after = view_of(base, 0, 0), view_of(new_set, 0, 0)
     return not before.kind and after.kind != 0 and after.bottom < before.bottom
 
 
-def _due_of(batch: Batch, i: int, made: bytes, base: bytes, now_ms: int) -> int:
+def _due_of(batch: Batch, i: int, new_set: bytes, base: bytes, now_ms: int) -> int:
     is_key = not item(batch.spaces, "I", i) >> 31
-    if is_key and (is_typed(base) or is_typed(made)):
-        if _shows_swept(made, base):
+    if is_key and (is_typed(base) or is_typed(new_set)):
+        if _shows_swept(new_set, base):
             return 0
-        if _hides_more(made, base):
+        if _hides_more(new_set, base):
             return now_ms
-    return due(made, base, now_ms)
+    return due(new_set, base, now_ms)
 
 
 def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tuple[int, int]:
-    """Merge the payloads of a batch, which are version sets, into what is stored, in order.
+    """Merge the payloads of a batch, which are version sets from other nodes, with the stored ones, in order.
 
-    ``sets`` are those to be stored, of operations with status MERGED; ``flags`` say which have nothing but
-    tombstones.
+    Operations with the status MERGED get their result in ``sets``, for the caller to store. ``flags`` marks
+    the results that hold only tombstones.
 
     Returns:
-        The greatest stamp among the sets that were merged, 0 for none; and how many stored sets could not be
-        read: the incoming set took their place.
+        The greatest timestamp among the merged sets (0 for none), and the number of stored sets that were
+        unreadable and so were replaced by the incoming set.
     """
-    held = _open(batch, stored)
+    stored_sets = _open(batch, stored)
     _check_uint64(stamp_limit, "stamp_limit")
-    incoming, links = _payloads(batch, len(held)), numbers(batch.previous, "i")
+    incoming, links = _payloads(batch, len(stored_sets)), numbers(batch.previous, "i")
     sets: list[bytes] = []
     # For each operation, the version set that later ones on its address see; None for the stored set.
     seen: list[bytes | None] = []
     stamp_last = unreadable = 0
-    for i, one in enumerate(incoming):
-        made = seen[links[i]] if links[i] >= 0 else None
-        seen.append(made)
+    for i, received in enumerate(incoming):
+        new_set = seen[links[i]] if links[i] >= 0 else None
+        seen.append(new_set)
         sets.append(b"")
         batch.flags[i] = 0
         put(batch.before, "Q", i, 0)
         put(batch.after, "Q", i, 0)
         put(batch.due, "q", i, -1)
-        if not one or not _is_set(one):
+        if not received or not _is_set(received):
             batch.status[i] = INVALID
             continue
-        known = max(stamp_max(made or held[i] or b""), item(batch.floors, "Q", i))
-        if stamp_max(one) > stamp_limit and (known <= stamp_limit or stamp_max(one) - known > _AHEAD_STEP):
+        known = max(stamp_max(new_set or stored_sets[i] or b""), item(batch.floors, "Q", i))
+        if stamp_max(received) > stamp_limit and (
+            known <= stamp_limit or stamp_max(received) - known > _AHEAD_STEP
+        ):
             batch.status[i] = CLOCK
             continue
-        unreadable += made is None and held[i] is None
-        base = made or held[i] or b""
+        unreadable += new_set is None and stored_sets[i] is None
+        base = new_set or stored_sets[i] or b""
         try:
-            result = merged_set(base, one)
+            result = merged_set(base, received)
         except LimitReached:
             batch.status[i] = LIMIT
             continue
@@ -585,7 +611,7 @@ def merge(batch: Batch, stored: Stored, stamp_limit: int, now_ms: int = 0) -> tu
         put(batch.after, "Q", i, fingerprint(batch.digest(i), result))
         put(batch.due, "q", i, _due_of(batch, i, result, base, now_ms))
         sets[i] = seen[i] = result
-        stamp_last = max(stamp_last, stamp_max(one))
+        stamp_last = max(stamp_last, stamp_max(received))
     batch._keep_sets(sets)
     return stamp_last, unreadable
 
@@ -601,11 +627,11 @@ def describe(batch: Batch, met: list[bytes], now_ms: int) -> None:
     if len(met) != batch.count:
         raise ValueError(f"{len(met)} sets for {batch.count} operations")
     for i, base in enumerate(met):
-        digest, made = batch.digest(i), batch.set(i)
+        digest, new_set = batch.digest(i), batch.set(i)
         struct.pack_into("Q", batch.before, 8 * i, fingerprint(digest, base))
-        struct.pack_into("Q", batch.after, 8 * i, fingerprint(digest, made))
-        struct.pack_into("q", batch.due, 8 * i, _due_of(batch, i, made, base, now_ms))
-        batch.flags[i] = FLAG_DEAD if is_dead(made) else 0
+        struct.pack_into("Q", batch.after, 8 * i, fingerprint(digest, new_set))
+        struct.pack_into("q", batch.due, 8 * i, _due_of(batch, i, new_set, base, now_ms))
+        batch.flags[i] = FLAG_DEAD if is_dead(new_set) else 0
 
 
 def look(batch: Batch, stored: Stored) -> None:
@@ -613,12 +639,12 @@ def look(batch: Batch, stored: Stored) -> None:
 
     An operation whose set is unreadable gets the place HERE_BLIND.
     """
-    for i, held in enumerate(_open(batch, stored)):
-        here = batch.places[i] == HERE
-        found = fingerprint(batch.digest(i), held) if here and held is not None else 0
-        put(batch.before, "Q", i, found)
-        put(batch.after, "Q", i, found)
-        if here and held is None:
+    for i, stored_set in enumerate(_open(batch, stored)):
+        is_local = batch.places[i] == HERE
+        stored_print = fingerprint(batch.digest(i), stored_set) if is_local and stored_set is not None else 0
+        put(batch.before, "Q", i, stored_print)
+        put(batch.after, "Q", i, stored_print)
+        if is_local and stored_set is None:
             batch.places[i] = HERE_BLIND
 
 
@@ -630,24 +656,24 @@ def compare_batch(
     stored: Buffer,
     stored_offsets: Buffer,
 ) -> Compared:
-    """A replica's answer to a coordinator that sent the fingerprints of its own sets (uint64 each).
+    """Answer a read: compare the coordinator's fingerprints (uint64 each) with the stored version sets.
 
     Raises:
         ValueError: As ``versions.fingerprints``.
     """
     if count < 0:
         raise ValueError("count must not be negative")
-    keys, theirs = bytes(digests), numbers(fingerprints, "Q")
-    if len(keys) < 16 * count or len(theirs) < count:
+    keys, remote_prints = bytes(digests), numbers(fingerprints, "Q")
+    if len(keys) < 16 * count or len(remote_prints) < count:
         raise ValueError(f"digests or fingerprints are too short for {count} reads")
     status, sets, offsets = bytearray(), bytearray(), [0]
-    for i, held in enumerate(_sets_of(count, stored_status, stored, stored_offsets)):
-        if held is None:
+    for i, stored_set in enumerate(_sets_of(count, stored_status, stored, stored_offsets)):
+        if stored_set is None:
             status.append(UNREADABLE)
-        elif fingerprint(keys[16 * i : 16 * i + 16], held) == theirs[i]:
+        elif fingerprint(keys[16 * i : 16 * i + 16], stored_set) == remote_prints[i]:
             status.append(SAME)
         else:
             status.append(DIFFERENT)
-            sets += held
+            sets += stored_set
         offsets.append(len(sets))
     return Compared(status, sets, column_of("q", offsets))

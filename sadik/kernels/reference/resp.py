@@ -1,15 +1,20 @@
 # This file has over 600 lines because it also documents the native kernel.
 """The Redis protocol, RESP2 and RESP3, as a pure parser and encoder. Edge cases follow Redis 7.
 
-*Fast-path* commands need no Python: reads, blind writes, and the updates that a batch knows. They are parsed
-straight into a ``Batch`` that all connections of a turn share. Each key is one operation. A deleted key is
-two, because a LOOK before the DELETE finds values that only other replicas have. Replies are encoded from the
-batch's results. Any other command comes out as a list of arguments.
+``api/resp/`` gives each connection a ``ClientBuffer`` (called a *lane* in lists). Buffers with input join a
+``ReadyQueue``, ``take_fast`` parses them all into one batch, and ``Runs.answer`` sends the replies.
 
-A connection's input gives the same commands, operations and errors however it is fragmented.
-Differences from Redis, all in input no client sends: a line of more than 65536 bytes is refused even when its
-end came along with it (Redis: only when its end was read later), a NUL in a line is a byte like any other
-(Redis waits for ever), and a whole command has a limit of its own.
+*Fast-path* commands run without Python objects. They are the reads, blind writes and updates that a ``Batch``
+supports, and are parsed straight into the batch that all connections of a turn share. Each key is one
+operation. A deleted key is two, because a LOOK before the DELETE finds values that only other replicas have.
+Replies are encoded from the batch's results. Any other command is returned as a list of arguments.
+
+A connection's input yields the same commands, operations and errors however it is fragmented. There are three
+differences from Redis, all in input that no client sends:
+
+- A line of more than 65536 bytes is always refused. Redis accepts it if its end arrives in the same read.
+- A NUL in a line is an ordinary byte. Redis waits forever.
+- A whole command has a size limit of its own.
 
 The reference keeps an incomplete command, and parses it again from its start. ``resp_fast_path`` has the
 encoders and the table of fast-path commands.
@@ -78,7 +83,7 @@ NEED_INPUT: Final = 0
 COMMAND: Final = 1
 """A command is in ``Parser.arguments``."""
 BATCH_FULL: Final = 2
-"""The next operation finds no room: run the batch, and pull into another."""
+"""The next operation does not fit. Run the batch, and pull into a new one."""
 
 # A further result of ``take_fast``.
 SKIPPED: Final = 3
@@ -96,17 +101,17 @@ CONTROL = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 class Parser:
-    """One connection's input: incremental, scanning no byte twice, holding no more than its limits.
+    """An incremental parser of one connection's input. It scans no byte twice, and its memory is bounded.
 
-    A bytes object is parsed in place, and released once it is fully read. The memory held for a part of a
-    command is at most about twice the bytes that came of it, plus the objects of its finished elements: a
-    length announced costs nothing. Idle, a parser holds at most 4 KiB.
+    A bytes object is parsed in place, and released once it is fully read. An incomplete command holds at most
+    about twice the bytes received for it, plus the objects of its finished elements, so merely declaring a
+    large length allocates nothing. An idle parser holds at most 4 KiB.
 
     Args:
-        bulk_bytes_max: Longest bulk string taken (``proto-max-bulk-len``); longer is a protocol error before
-            anything is allocated.
-        request_bytes_max: Bytes of one whole command as sent, headers included; a longer one is refused.
-        arguments_max: Elements of one command; one with more is refused.
+        bulk_bytes_max: The longest bulk string (``proto-max-bulk-len``). A longer one is a protocol error,
+            raised before anything is allocated.
+        request_bytes_max: The longest command as sent, headers included. A longer one is refused.
+        arguments_max: The most elements in one command. One with more is refused.
     Raises:
         ValueError: A limit below 1, or ``arguments_max`` above 2**31 - 1.
     """
@@ -144,16 +149,17 @@ class Parser:
         self._failure: str | None = None
 
     def feed(self, data: Buffer) -> None:
-        """Take bytes from the socket; after a protocol error they are dropped.
+        """Add bytes from the socket to the input. After a protocol error they are dropped.
 
-        A ``bytes`` object fed when all before it is pulled is kept, not copied; anything else is copied. Any
-        amount may be fed before it is pulled: the owner limits it by ``buffered``.
+        A ``bytes`` object is kept without a copy if all earlier input has been pulled. Anything else is
+        copied. Any amount may be fed before it is pulled, so the caller must limit it by checking
+        ``buffered``.
         """
         if self._failure is None:
             self._input += memoryview(data).cast("B")
 
     def buffered(self) -> int:
-        """Bytes fed that belong to commands not yet pulled, the one under way included; 0 after an error."""
+        """The bytes of commands that are not pulled yet, including an incomplete one; 0 after an error."""
         return len(self._input)
 
     def pull(self, batch: Batch | None, prefix: bytes, room: int) -> int:
@@ -161,21 +167,22 @@ class Parser:
 
         Fast-path commands are added to ``batch`` until this call has added ``room`` >= 0 operations. Any
         other command, a full batch or the end of the input stops it earlier. A command takes the fast path if
-        it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid are keys of 1 to
-        65535 bytes, canonical integers, and a TTL of 1 to 2**48 milliseconds. Other commands come
-        out as arguments. With ``batch=None`` all do, as in MULTI, before AUTH, or with client options.
+        it is in ``FAST_PATH``, has valid arguments, and would fit into an empty batch. Valid arguments are
+        keys of 1 to 65535 bytes, canonical integers, and a TTL of 1 to 2**48 milliseconds. Other commands are
+        returned in ``arguments``. With ``batch=None`` all commands are, which is used in MULTI, before AUTH,
+        and with client options.
 
         Args:
-            prefix: ``bucket length | bucket``, the first part of each name; not looked at without a batch.
+            prefix: ``bucket length | bucket``, the first part of each name. It is ignored without a batch.
         Returns:
-            NEED_INPUT, COMMAND or BATCH_FULL. BATCH_FULL takes nothing from the input: pulling again into the
-            same batch, or with ``room`` 0, gives it again.
+            NEED_INPUT, COMMAND or BATCH_FULL. BATCH_FULL leaves the command in the input, so pulling again
+            into the same batch, or with ``room`` 0, returns BATCH_FULL again.
         Raises:
-            ProtocolError: The text is Redis' own, without ``-ERR ``; it may hold any byte as the character of
-                that number, so encode it as latin-1. An empty text means: close at once without a reply
-                (``POST`` and ``Host:``: a browser's cross-protocol request). What this call appended before
-                is in the batch and is to be run and answered first. Everything else is dropped, and every
-                later call raises the same.
+            ProtocolError: The text is Redis' own, without ``-ERR ``. It may contain any byte as the character
+                of that number, so encode it as latin-1. An empty text means that the connection must be
+                closed at once, without a reply (``POST`` and ``Host:``, a browser's cross-protocol request).
+                Commands that this call added before the error are in the batch, and must be run and answered
+                first. All other input is dropped, and every later call raises the same error.
             ValueError: ``prefix`` is not of that form, ``room`` is negative, or the batch is linked; nothing
                 was taken.
         Cost: about 50 ns per operation of 100 bytes, 200 ns per call.
@@ -198,8 +205,8 @@ class Parser:
     def drop_fast(self) -> str:
         """Drop the next command without copying its arguments, and return its name in ``FAST_PATH``.
 
-        Other and incomplete commands stay for ``pull``, and the result is empty. So may an irregular command,
-        or one that ``pull`` has begun.
+        The result is empty, and the command stays for ``pull``, if it is incomplete or not on the fast path.
+        The same may happen for an irregular command, or one that ``pull`` has begun to parse.
         """
         trial = Parser(self._bulk_bytes_max, self._request_bytes_max, self._arguments_max)
         trial.feed(b"" if self._excess else self._input)
@@ -221,11 +228,11 @@ class Parser:
             if command is None:
                 return NEED_INPUT
             words, stop = command
-            known = fast_command(words) if batch is not None else None
-            if known is not None and self.reads_only and ROWS[known.name].kind & WRITES:
-                known = None
-            if batch is not None and known is not None:
-                added = add_fast(batch, prefix, limit, known)
+            fast = fast_command(words) if batch is not None else None
+            if fast is not None and self.reads_only and ROWS[fast.name].kind & WRITES:
+                fast = None
+            if batch is not None and fast is not None:
+                added = add_fast(batch, prefix, limit, fast)
                 if added is False:
                     return BATCH_FULL
                 if added:
@@ -244,7 +251,7 @@ class Parser:
         self._excess, self._missing = text, missing
 
     def _skip(self) -> bool:
-        """Drop elements as far as they have come; True where none is left."""
+        """Discard the received elements of a refused command. Returns True once all are gone."""
         while self._missing:
             if not self._left:
                 header = self._bulk_header(0)
@@ -262,7 +269,7 @@ class Parser:
         return True
 
     def _command(self) -> tuple[list[bytes], int] | None:
-        """The first command, perhaps without words, and where it ends; None when it has not all come."""
+        """Parse the first command, and return its words (maybe none) and its end. None if incomplete."""
         if not self._input:
             return None
         return self._multibulk() if self._input[:1] == b"*" else self._inline()
@@ -312,13 +319,13 @@ class Parser:
         return words, start
 
     def _bulk_header(self, start: int) -> tuple[int, int] | None:
-        """Where an element begins behind its header, and its length; None when that has not all come."""
+        """Parse a bulk string's header, and return its data's offset and length. None if incomplete."""
         stop = self._number_end(start, "bulk")
         if stop is None:
             return None
         if self._input[start] != ord("$"):
-            shown = chr(self._input[start]).replace("\r", " ").replace("\n", " ")
-            raise ProtocolError(f"Protocol error: expected '$', got '{shown}'")
+            character = chr(self._input[start]).replace("\r", " ").replace("\n", " ")
+            raise ProtocolError(f"Protocol error: expected '$', got '{character}'")
         length = integer(bytes(self._input[start + 1 : stop]))
         if length is None or not 0 <= length <= self._bulk_bytes_max:
             raise ProtocolError("Protocol error: invalid bulk length")
@@ -328,7 +335,7 @@ class Parser:
 
     def _number_end(self, start: int, name: str) -> int | None:
         stop = self._line_end(start, b"\r", f"too big {name} count string")
-        # The byte after the CR has to be there, and is not looked at.
+        # The byte after the CR must have arrived, but is not checked.
         return None if stop is None or len(self._input) < stop + 2 else stop
 
     def _line_end(self, start: int, mark: bytes, too_big: str) -> int | None:
@@ -370,7 +377,7 @@ class ReadyQueue:
 
     Attributes:
         missing: The number of expected buffers that are not in the queue yet.
-        is_received: The first buffer has joined by ``receive``, and not by ``enlist`` (read-only).
+        is_received: Whether the first buffer joined through ``receive``, rather than ``enlist`` (read-only).
     """
 
     def __init__(self, first: Callable[[], object], complete: Callable[[], object]) -> None:
@@ -431,13 +438,16 @@ class ClientBuffer(Parser):
         is_fast: ``take_fast`` may pull from this buffer. It is False at first, and while the connection
             handles commands itself.
         waiting: Commands are in flight. Nothing is pulled until they are answered.
-        needs_attention: The connection sets this so that the answer does not set ``is_fast`` again.
-        ignores_input: Input is dropped from now on; ``dropped`` tells that some was.
+        needs_attention: The connection sets this to regain control after the reply. ``Runs.answer`` then
+            reports the connection, and does not set ``is_fast`` again.
+        ignores_input: Input is dropped from now on. ``dropped`` is set once that has happened.
         prefix: As in ``pull``.
         resp3: Replies are RESP3.
-        transport: With a ``descriptor`` of 0 or more, its stream socket: replies go straight there, unless
-            ``transport.is_closing()``, or bytes wait in it: ``queued`` is set by whoever writes to it, and
-            cleared where ``transport.get_write_buffer_size()`` is 0.
+        transport: The connection's asyncio transport.
+        descriptor: The transport's stream socket, or -1. Replies are written straight to it, unless
+            ``transport.is_closing()`` or the transport has buffered data.
+        queued: The transport may have buffered data. Whoever writes to the transport sets this, and ``send``
+            clears it if ``transport.get_write_buffer_size()`` is 0.
         seal: Encrypts the direct replies of a TLS connection. Bytes that the socket does not take are written
             to ``transport``.
         owner: The connection, or None before ``attach`` (read-only).
@@ -554,8 +564,8 @@ class Runs:
 
     def take_counts(self) -> tuple[list[tuple[str, int]], int, int]:
         """The statistics since the last call: (name, count) of the answered commands, hits, and misses."""
-        found = [(form.split()[0], self._counts[form]) for form in FORMS if form in self._counts]
-        result = found, self._hits, self._misses
+        counts = [(form.split()[0], self._counts[form]) for form in FORMS if form in self._counts]
+        result = counts, self._hits, self._misses
         self._counts, self._hits, self._misses = {}, 0, 0
         return result
 
@@ -575,7 +585,7 @@ class Runs:
             that need attention, and still wait. The fifth lists the runs that were not answered, because one
             of their operations was not done.
         Raises:
-            ValueError: A run that does not exist, or a value out of bounds; nobody was answered.
+            ValueError: A run does not exist, or a value is out of bounds. No client was answered.
         Cost: the system calls, and about 100 ns per client.
         """
         if not all(0 <= number < len(self.lanes) for number in numbers):
@@ -587,10 +597,10 @@ class Runs:
             for number, span in zip(numbers, spans, strict=True)
         ]
         commands = sent = 0
-        rest, needing, uneven = [], [], []
+        rest, need_attention, unanswered = [], [], []
         for number, (first, stop), run in zip(numbers, spans, replies, strict=True):
             if run is None:
-                uneven.append(number)
+                unanswered.append(number)
                 continue
             lane = self.lanes[number]
             data = b"".join(reply for _, reply in run)
@@ -605,10 +615,10 @@ class Runs:
             if taken < len(data):
                 rest.append((lane.owner, data[taken:]))
             if lane.waiting and lane.needs_attention:
-                needing.append(lane.owner)
+                need_attention.append(lane.owner)
             elif lane.waiting:
                 lane.waiting, lane.is_fast = False, True
-        return commands, sent, rest, needing, uneven
+        return commands, sent, rest, need_attention, unanswered
 
 
 def take_fast(

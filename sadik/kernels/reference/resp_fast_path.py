@@ -1,4 +1,9 @@
-"""The fast-path commands of the reference kernel ``resp``: their operations and their replies."""
+"""The fast-path commands of the reference kernel ``resp``: their operations and their replies.
+
+``ROWS`` describes each command. ``fast_command`` validates a command's arguments, ``add_fast`` appends its
+operations to a batch, and ``replies_to`` encodes the reply from their results. ``commands_of`` rebuilds the
+arguments from the operations, for a command that its handler must run after all.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +56,10 @@ class Row(NamedTuple):
         step: The distance from one key to the next.
         value: The distance from a key to its value; 0 for none, SCORED for a score before its element.
         kind: The operation on each key. A LOOK precedes a DELETE, and a GET follows an ADD.
-        unit: The milliseconds in a unit of the time to live, or the sign of an increment.
-        element: The kind of the collection, or 0. ``step`` is then between elements, and writes LOOK first.
+        reply: The form of the reply, a case of ``reply_to``.
+        unit: The milliseconds in a unit of the TTL, or the sign of an increment.
+        element: The kind of the collection, or 0. ``step`` is then the distance between elements, and a SET
+            is preceded by a LOOK.
     """
 
     arguments: int
@@ -70,14 +77,14 @@ class Row(NamedTuple):
 
     @property
     def leading(self) -> tuple[int, ...]:
-        """Operations on the key of the elements, which come first."""
+        """The operations on a collection's key, which precede those on its elements."""
         if not self.element:
             return ()
         return (KEY, MAKE) if self.kind in (SET, ADD, SCORE) else (KEY,)
 
     @property
     def kinds(self) -> tuple[int, ...]:
-        """Operations on each key, or element."""
+        """The operations on each key, or on each element."""
         if self.kind == ADD:
             return ADD, GET
         return (
@@ -181,15 +188,15 @@ def fast_command(words: list[bytes]) -> Plain | None:
     if not row.arguments and (count <= row.first or (count - row.first) % row.step):
         return None
     first = row.first + (row.value == SCORED)
-    places = range(first, first + 1 if row.arguments else count, row.step)
-    keys = [words[1]] if row.element else [words[at] for at in places]
+    indexes = range(first, first + 1 if row.arguments else count, row.step)
+    keys = [words[1]] if row.element else [words[at] for at in indexes]
     if not all(1 <= len(key) <= KEY_BYTES_MAX for key in keys):
         return None
-    if max(len(words[at]) for at in places) > KEY_BYTES_MAX:
+    if max(len(words[at]) for at in indexes) > KEY_BYTES_MAX:
         return None
     span: list[int | None] = []
     ttl_ms, unit = -1, 0 if row.kind == ADD else row.unit
-    values = [words[at + row.value] if row.value else b"" for at in places]
+    values = [words[at + row.value] if row.value else b"" for at in indexes]
     if row.kind == ADD:
         amount = integer(words[-1]) if row.value else 1
         if amount is None or amount * row.unit == 2**63:
@@ -217,7 +224,7 @@ def fast_command(words: list[bytes]) -> Plain | None:
     if None in span:
         return None
     ends = bytes(column_of("q", [end for end in span if end is not None]))
-    return Plain(name, words[1] if row.element else b"", [words[at] for at in places], values, ttl_ms, ends)
+    return Plain(name, words[1] if row.element else b"", [words[at] for at in indexes], values, ttl_ms, ends)
 
 
 def add_fast(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | None:
@@ -249,7 +256,7 @@ def add_fast(batch: Batch, prefix: bytes, limit: int, command: Plain) -> bool | 
         batch.data += name + value + command.span
         used = batch.used + len(name) + len(value) + len(command.span)
         for kind in kinds:
-            # A value belongs to the write; an empty one stands behind the name too.
+            # Only the write carries the value as its payload. Even an empty one starts right after the name.
             payload = (start + len(name), len(value)) if kind & WRITES else (0, 0)
             ttl_ms = command.ttl_ms if kind in (SET, CLAIM) else -1
             batch._record(kind, bytes(16), (start, len(name)), payload, ttl_ms, first | number)
@@ -282,7 +289,7 @@ def command_stop(batch: Batch, i: int, stop: int) -> int:
 def replies_to(
     batch: Batch, first: int, stop: int, resp3: bool, now_ms: int
 ) -> list[tuple[str, bytes]] | None:
-    """Names of the commands of a run and the replies to them, or None where one has none here."""
+    """Return (command name, reply) for each command of a run, or None if one did not complete."""
     batch._check()
     batch._check_stretch(first, stop)
     replies = []
@@ -290,26 +297,26 @@ def replies_to(
         number = item(batch.commands, "i", first) & 255
         if number >= len(FORMS):
             return None
-        behind = command_stop(batch, first, stop)
-        found = values_of(batch, first, behind, ROWS[FORMS[number]])
-        if found is None:
+        end_of_command = command_stop(batch, first, stop)
+        results = values_of(batch, first, end_of_command, ROWS[FORMS[number]])
+        if results is None:
             return None
         replies.append(
-            (FORMS[number], reply_to(batch, first, ROWS[FORMS[number]].reply, found, resp3, now_ms))
+            (FORMS[number], reply_to(batch, first, ROWS[FORMS[number]].reply, results, resp3, now_ms))
         )
-        first = behind
+        first = end_of_command
     return replies
 
 
 def lookups(batch: Batch, first: int, stop: int) -> tuple[int, int]:
     """The hits and the misses of a run's read commands."""
-    found = [
+    results = [
         batch.status[i] == OK and (batch.kinds[i] != CONTEXT_GET or any(batch.value(i)[2:4]))
         for i in range(first, stop)
         if not (row := ROWS[FORMS[item(batch.commands, "i", i) & 255]]).kind & WRITES
         and (batch.kinds[i] == KEY or not row.element)
     ]
-    return found.count(True), found.count(False)
+    return results.count(True), results.count(False)
 
 
 def values_of(batch: Batch, first: int, stop: int, row: Row) -> list[bytes | None] | None:
@@ -347,7 +354,7 @@ def values_of(batch: Batch, first: int, stop: int, row: Row) -> list[bytes | Non
         return values[::2]
     if row.kind != DELETE:
         return values
-    # There was a value here, or at other replicas.
+    # A delete counts if the LOOK found a value on any replica, or else if the DELETE found one locally.
     return [
         here if elsewhere is None else elsewhere
         for elsewhere, here in zip(values[::2], values[1::2], strict=False)
@@ -381,9 +388,9 @@ def reply_to(
         case "added":
             return b":%d\r\n" % found.count(None)
         case "flags":
-            return array([b":%d\r\n" % (one is not None) for one in found])
+            return array([b":%d\r\n" % (result is not None) for result in found])
         case "count":
-            return b":%d\r\n" % sum(one is not None for one in found)
+            return b":%d\r\n" % sum(result is not None for result in found)
         case "range":
             return bulk(cut(value or b"", *range_of(batch, first)))
         case "type":
@@ -416,7 +423,7 @@ def siblings_reply(answer: bytes) -> bytes:
 
 
 def range_of(batch: Batch, i: int) -> list[int]:
-    """The range that stands behind the name of an operation."""
+    """The (start, end) of a GETRANGE, which are stored in the batch's data right after the name."""
     stop = item(batch.name_starts, "q", i) + item(batch.name_lengths, "q", i)
     if stop < 0 or stop + 16 > len(batch.data):
         raise ValueError("a range lies outside of data")
@@ -434,7 +441,7 @@ def cut(value: bytes, first: int, last: int) -> bytes:
 def encode_run(batch: Batch, first: int, stop: int, resp3: bool, now_ms: int = 0) -> bytes:
     """Replies to the commands of operations ``first`` <= i < ``stop``.
 
-    A command of which only a part lies there is answered as if it had only these keys.
+    A command that lies only partly in this range is answered as if it had only those keys.
 
     Raises:
         ValueError: An operation was not done: its status is neither OK nor NOTHING. Or a value is out of
@@ -453,27 +460,27 @@ def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, lis
     A partial command is cut as by ``encode_run``. A SET gives its TTL in milliseconds.
     """
     batch._check_stretch(first, stop)
-    found = []
+    commands = []
     while first < stop:
-        behind = command_stop(batch, first, stop)
+        command_end = command_stop(batch, first, stop)
         name = FORMS[item(batch.commands, "i", first) & 255]
         row = ROWS[name]
         words = [name.split()[0].upper().encode()]
-        start, own = first, 0
+        start, key_end = first, 0
         if row.element:
-            # A part of a command begins with an element, whose name begins with that of its key.
+            # A partial command begins with an element, so take the key from the element's name.
             address = batch.name(first)
-            own = bucket_length(address) + 3
-            words.append(address[own : own + int.from_bytes(address[own - 2 : own], "big")])
-            own += len(words[1]) + 1
+            key_end = bucket_length(address) + 3
+            words.append(address[key_end : key_end + int.from_bytes(address[key_end - 2 : key_end], "big")])
+            key_end += len(words[1]) + 1
             start += len(row.leading) if batch.kinds[first] == KEY else 0
-        for i in range(start, behind, len(row.kinds)):
+        for i in range(start, command_end, len(row.kinds)):
             address = batch.name(i)
             if row.kind == SCORE:
                 words.append(batch.payload(i))
             elif row.value == SCORED:
                 words.append(b"%r" % struct.unpack("=d", batch.payload(i + 1)))
-            words.append(address[own or bucket_length(address) + 3 :])
+            words.append(address[key_end or bucket_length(address) + 3 :])
             if row.kind == CONTEXT_PUT:
                 payload = batch.payload(i)
                 end = _PUT_HEADER.size + int.from_bytes(payload[:4], "little")
@@ -481,8 +488,8 @@ def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, lis
             elif row.kind in WITH_TEXT and row.value > 0:
                 words.append(batch.payload(i + len(row.kinds) - 1))
             elif row.kind == ADD:
-                # The variants of a command are given in one form.
-                words[0] = b"HINCRBY" if own else b"INCRBY"
+                # INCR, DECR and DECRBY all become INCRBY.
+                words[0] = b"HINCRBY" if key_end else b"INCRBY"
                 words.append(b"%d" % numbers(batch.payload(i), "q")[0])
         if row.reply == "claimed":
             words.append(b"NX")
@@ -493,9 +500,9 @@ def commands_of(batch: Batch, first: int, stop: int) -> list[tuple[int, int, lis
                 words += [b"PX", b"%d" % ttl_ms]
         elif row.reply == "range":
             words += [b"%d" % end for end in range_of(batch, first)]
-        found.append((first, behind, words))
-        first = behind
-    return found
+        commands.append((first, command_end, words))
+        first = command_end
+    return commands
 
 
 def bulk(value: Buffer) -> bytes:

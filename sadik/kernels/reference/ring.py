@@ -1,14 +1,14 @@
-"""The ring: which nodes hold a token, by search over sorted tokens.
+"""The consistent hashing ring: finds the nodes of a token by a search over sorted tokens.
 
-A node is a number here, 0 to ``node_count - 1``; so are the labels of its host and its zone. A key at token
-t belongs to the first position whose token is >= t, and past the last one to the first: a node owns
-(predecessor, self] (Dynamo 4.2).
+Nodes are numbered 0 to ``node_count - 1``, and hosts and zones are numbers too. A *position* is the index of
+one of the ring's tokens. A key at token t belongs to the first position whose token is >= t, wrapping around
+after the last. A node thus owns the range (predecessor, self] (Dynamo 4.2).
 
-The *preference list* of a position is an order of all nodes that own a token, the same everywhere: the
-nearest clockwise comes first, and each further place goes to the node whose host stands in the list least
-often, then whose zone does, then which is nearest clockwise. So no node is listed twice; hosts are distinct
-as long as there are any new ones, and zones as far as that leaves a choice; and a list of n is the
-beginning of any longer one: N primaries, then fallbacks (Dynamo 4.3, 4.6).
+The *preference list* of a position orders all nodes that own a token, and is the same on every node. The
+nearest node clockwise comes first. Each further entry is the node whose host occurs least often in the list
+so far. Ties go to the node whose zone occurs least often, and then to the nearest clockwise. So no node is
+listed twice, hosts are distinct as long as possible, and zones as far as that leaves a choice. A list of n
+nodes is a prefix of any longer one: N primaries, then fallbacks (Dynamo 4.3, 4.6).
 
 The reference uses a bisection, one walk around the ring, and the literal placement rule.
 """
@@ -24,7 +24,7 @@ from typing import Final
 from sadik.kernels.buffers import Buffer
 
 NO_NODE: Final = 0xFFFFFFFF
-"""Fills the places of a preference list for which there is no node."""
+"""Pads a preference list that has fewer nodes than were requested."""
 _LIST_MAX: Final = 1 << 20
 
 
@@ -55,9 +55,9 @@ class Ring:
         owners: uint32, shape (T,): the node of each token.
         hosts: uint32, shape (nodes,): any number for each node; equal means the same host.
         zones: uint32, shape (nodes,).
-        partition_bits: The token space is cut in 2**partition_bits equal partitions and every token is
-            looked up as the end of its partition (Dynamo 6.2, strategy 2); 64: every token as it is. 0 to
-            64.
+        partition_bits: 0 to 64. The token space is cut into 2**partition_bits equal partitions, and a token
+            is looked up as the end of its partition (Dynamo 6.2, strategy 2). With 64, tokens are looked up
+            unchanged.
     Raises:
         ValueError: Lengths do not match, tokens are not increasing, or an owner is not a node.
     Cost: 8 + 4 + 32 bytes a token and 16 to 32 bytes for the index; building is O(T + nodes).
@@ -81,9 +81,7 @@ class Ring:
         self.node_count: Final = len(self._hosts)
 
     def position(self, token: int, /) -> int:
-        """Index of the ring position that a token belongs to. Tokens are 0 to 2**64 - 1, else
-        ``OverflowError``.
-        """
+        """The ring position that a token belongs to. Raises OverflowError unless 0 <= token < 2**64."""
         token = operator.index(token)
         if not 0 <= token < 2**64:
             raise OverflowError("token is out of range")
@@ -134,9 +132,9 @@ class Ring:
             up: As in ``preference``.
         Raises:
             ValueError: A buffer is too short, ``count`` < 0, or ``n`` out of range.
-        Cost: about 15 ns each once a position's list is known. The first lookup of a position walks:
-            O(steps) with one host for each node, else O(n * nodes + steps). Beyond 8 nodes, or when too few
-            of those are up, every lookup walks.
+        Cost: about 15 ns each once a position's list is cached. The first lookup of a position walks the
+        ring: O(steps) with one host per node, else O(n * nodes + steps). Every lookup walks if it needs more
+        than 8 nodes, or if too few of the cached 8 are up.
         """
         batch = self._batch(count, tokens)
         n = _number(n, 1, _LIST_MAX, "n")
@@ -148,16 +146,16 @@ class Ring:
 
     def _order(self, position: int) -> list[int]:
         clockwise = self._owners[position:] + self._owners[:position]
-        waiting = list(dict.fromkeys(clockwise))
+        candidates = list(dict.fromkeys(clockwise))
         order: list[int] = []
-        while waiting:
+        while candidates:
             hosts = [self._hosts[node] for node in order]
             zones = [self._zones[node] for node in order]
             # min gives the first of equals, which is the nearest clockwise.
             best = min(
-                waiting, key=lambda node: (hosts.count(self._hosts[node]), zones.count(self._zones[node]))
+                candidates, key=lambda node: (hosts.count(self._hosts[node]), zones.count(self._zones[node]))
             )
-            waiting.remove(best)
+            candidates.remove(best)
             order.append(best)
         return order
 

@@ -1,4 +1,4 @@
-"""The records of the log engine's segments: encodes, checks, scans and copies them in buffers.
+"""The record codec of the log engine: encodes, verifies, scans and copies segment records in buffers.
 
 ``docs/inside/segment-format.md`` gives the bytes. A record has a sequence number, a 16-byte digest, a space
 (u32), flags (u8), a name and a value. Its header has a CRC of its own, so the key of a damaged value is still
@@ -39,7 +39,7 @@ FLAG_DEAD: Final = 2
 FLAG_SYSTEM: Final = 4
 """The engine's own small table (``Engine.system_put``); not part of the keydir."""
 FLAG_STEP: Final = 8
-"""The record is part of a step (``Engine.write_step``). Reads of the keydir do not show this flag."""
+"""The record belongs to an ``Engine.write_step``. Reads through the keydir do not show this flag."""
 FLAG_UNREADABLE: Final = 16
 """The record's header is valid, but its body is damaged. Only entries have this flag."""
 FLAG_MARK: Final = 64
@@ -53,14 +53,14 @@ BROKEN: Final = 2
 NAME_BYTES_MAX = 65793
 VALUE_BYTES_MAX = (1 << 30) - 1
 
-# Mark and header CRC; then what the header CRC covers, besides salt and offset.
+# The salt's marker and the header CRC, then the fields that this CRC covers besides salt and offset.
 _CHECKS = struct.Struct("<4sI")
 _HEADER = struct.Struct("<IIQ16sII")
 _ENTRY = struct.Struct("<16sQIIIB3x")
 
 
 class Scan(NamedTuple):
-    """Records that follow one another without a gap.
+    """The result of ``Codec.scan``: a contiguous sequence of records.
 
     Attributes:
         entries: One for each record except marks and footers, in file order. A damaged body is flagged
@@ -126,7 +126,7 @@ _TABLE = _table()
 
 
 def use_path(name: str) -> None:
-    """Compute CRCs of this module by one of ``PATHS``; for tests. ValueError when it is not there."""
+    """Select one of ``PATHS`` for this module's CRCs, in tests. Raises ValueError for any other name."""
     if name not in PATHS:
         raise ValueError(f"there is no path {name!r} here")
 
@@ -170,7 +170,7 @@ def _acquired(source: Buffer, need: int, name: str) -> bytes:
 
 
 class Codec:
-    """Reads and writes the records of one segment, known by its salt of 16 bytes (more are ignored)."""
+    """Encodes and decodes the records of one segment, given its 16-byte salt (further bytes are ignored)."""
 
     def __init__(self, salt: Buffer) -> None:
         self._salt = _acquired(salt, 16, "salt")[:16]
@@ -231,8 +231,9 @@ class Codec:
         space: int = 0,
         flags: int = 0,
     ) -> bytes:
-        """Records of (digest, name, value) one after another, with rising sequence numbers. Raises as
-        ``encode``; TypeError unless all are bytes.
+        """Encode (digest, name, value) items as consecutive records, with rising sequence numbers.
+
+        Raises as ``encode``, and TypeError unless all parts are bytes.
         """
         _number(offset, 64), _number(seq, 64), _number(space, 32), _number(flags, 8)
         rows = list(items)
@@ -266,8 +267,9 @@ class Codec:
         flags: Buffer,
         step: bool = False,
     ) -> bytes:
-        """Records of the operations whose value is not empty, with rising sequence numbers; arguments as
-        ``Engine.write_batch``. With ``step`` each record gets ``FLAG_STEP``.
+        """Encode a record for each operation whose value is not empty, with rising sequence numbers.
+
+        The arguments are those of ``Engine.write_batch``. With ``step`` each record gets ``FLAG_STEP``.
 
         Raises:
             ValueError: An array is short, a slice lies outside of its buffer, a flag is not the caller's, or
@@ -312,40 +314,39 @@ class Codec:
         return out
 
     def scan(self, data: Buffer, base: int, end: int) -> Scan:
-        """Read records from the start of ``data``, which lies at offset ``base`` of a segment whose records
-        end at ``end``.
+        """Verify and list the records in ``data``, which starts at offset ``base`` of its segment.
 
-        Every check is made, the body's too. A valid header whose body reaches beyond ``end`` is an unreadable
-        record to the end.
+        The segment's records end at ``end``. Both header and body CRCs are checked. A valid header whose body
+        reaches beyond ``end`` is listed as an unreadable record that extends to ``end``.
 
         Raises:
             ValueError: ``data`` reaches beyond ``end``, or ``end`` beyond 4 GiB.
         Cost: about 40 ns per record of 160 bytes.
         """
-        seen = bytes(data)
+        raw = bytes(data)
         _number(base, 64), _number(end, 64)
-        if end > 1 << 32 or base >= 1 << 32 or base + len(seen) > end:
+        if end > 1 << 32 or base >= 1 << 32 or base + len(raw) > end:
             raise ValueError("the data reaches beyond the end")
         entries = []
         stop, reason, need = base, END, 0
         durable = seq_first = seq_next = 0
         footer = -1
         while stop != end:
-            room = base + len(seen) - stop
-            if room < RECORD_HEADER_BYTES:
+            available = base + len(raw) - stop
+            if available < RECORD_HEADER_BYTES:
                 reason, need = (
                     (BROKEN, 0) if end - stop < RECORD_HEADER_BYTES else (MORE, RECORD_HEADER_BYTES)
                 )
                 break
-            header = self._header_at(seen, base, stop)
+            header = self._header_at(raw, base, stop)
             if header is None:
                 reason = BROKEN
                 break
             length = min(header.length, end - stop)
-            if length == header.length > room:
+            if length == header.length > available:
                 reason, need = MORE, length
                 break
-            body = seen[stop - base + RECORD_HEADER_BYTES : stop - base + length]
+            body = raw[stop - base + RECORD_HEADER_BYTES : stop - base + length]
             sound = length == header.length and crc32c(body) == header.body_crc
             value = body[header.name_length :]
             seq_first = seq_first or header.seq
@@ -363,17 +364,18 @@ class Codec:
         return Scan(b"".join(entries), stop, reason, need, durable, footer, seq_first, seq_next)
 
     def find(self, data: Buffer, base: int, start: int) -> int:
-        """Offset of the first valid record header at or after ``start`` that lies whole in ``data``, -1 when
-        there is none.
+        """Find the first valid record header at or after ``start``, to resume a scan after damage.
+
+        Returns its offset, or -1 if no whole header lies in ``data``.
 
         Cost: a search for one byte of the salt, about 0.1 ns per byte in ordinary data, and 10 ns at worst.
         """
-        seen = bytes(data)
+        raw = bytes(data)
         _number(base, 64), _number(start, 64)
-        if not base <= start <= base + len(seen):
+        if not base <= start <= base + len(raw):
             raise ValueError("start is outside of the data")
-        for offset in range(start, base + len(seen) - RECORD_HEADER_BYTES + 1):
-            if self._header_at(seen, base, offset) is not None:
+        for offset in range(start, base + len(raw) - RECORD_HEADER_BYTES + 1):
+            if self._header_at(raw, base, offset) is not None:
                 return offset
         return -1
 
@@ -384,15 +386,15 @@ class Codec:
             CorruptRecord: No record starts there, or it fails a check.
             ValueError: ``offset`` is outside of the data.
         """
-        seen = bytes(data)
+        raw = bytes(data)
         _number(base, 64), _number(offset, 64)
-        if not base <= offset <= base + len(seen):
+        if not base <= offset <= base + len(raw):
             raise ValueError("offset is outside of the data")
-        header = self._header_at(seen, base, offset)
+        header = self._header_at(raw, base, offset)
         if header is None:
             raise CorruptRecord("no record there")
         start = offset - base + RECORD_HEADER_BYTES
-        body = seen[start : start + header.name_length + header.value_length]
+        body = raw[start : start + header.name_length + header.value_length]
         if len(body) != header.name_length + header.value_length or crc32c(body) != header.body_crc:
             raise CorruptRecord("the record fails its check")
         name, value = body[: header.name_length], body[header.name_length :]
@@ -412,22 +414,24 @@ class Codec:
             CorruptRecord: The data no longer has a valid header there.
             ValueError: An entry lies outside of the data.
         """
-        seen, lines = bytes(data), bytes(entries)
+        raw, packed_entries = bytes(data), bytes(entries)
         _number(base, 64), _number(offset, 64)
-        count = len(lines) // INDEX_ENTRY_BYTES
+        count = len(packed_entries) // INDEX_ENTRY_BYTES
         wanted = _acquired(mask, count, "mask")
-        chosen = [_ENTRY.unpack_from(lines, i * INDEX_ENTRY_BYTES) for i in range(count) if wanted[i]]
+        chosen = [
+            _ENTRY.unpack_from(packed_entries, i * INDEX_ENTRY_BYTES) for i in range(count) if wanted[i]
+        ]
         for _, _, at, length, _, _ in chosen:
-            if at < base or at + length > base + len(seen) or length < RECORD_HEADER_BYTES:
+            if at < base or at + length > base + len(raw) or length < RECORD_HEADER_BYTES:
                 raise ValueError("an entry lies outside of the data")
         _check_place(offset, 1, 0, sum(entry[3] for entry in chosen))
         out = b""
         numbers = []
         for _, _, at, length, _, _ in chosen:
-            header = source._header_at(seen, base, at)
+            header = source._header_at(raw, base, at)
             if header is None or header.length != length:
                 raise CorruptRecord("the record fails its check")
-            record = seen[at - base : at - base + length]
+            record = raw[at - base : at - base + length]
             covered = record[_CHECKS.size : RECORD_HEADER_BYTES]
             out += self._seal(offset + len(out), covered) + record[RECORD_HEADER_BYTES:]
             numbers.append(header.seq)

@@ -1,44 +1,50 @@
-"""Version sets whose values are more than opaque bytes: counters and heads of collections.
+"""CRDT counters and collections: the rules that turn a version set with typed values into a visible state.
 
-A version set may hold two kinds of values beside strings (kind 0) and tombstones:
+Version sets merge the same way whatever they hold (``versions``). The meaning of a counter or a collection
+comes from how ``look`` reads the merged set. Besides strings (kind 0) and tombstones, a set may hold two
+kinds of values:
 
-* **TOTAL**: the sum of one node's increments in a row, its *series*. Payload: the stamp of its start
-  (u64), the sum (i128, in units of 10**-17). Its actor is named after the node's actor and that stamp, so a
-  series is replaced by its own continuation only. A node extends a series for ten days after its last
-  increment, and begins another one then.
-* **HEAD**: a key's state apart from its string: payload floor (u64), created (u64), kind of its elements
-  (u8, 0: none); ``expires_at_ms`` is the key's.
+* **TOTAL**: one node's share of a counter. It is the sum of a *series*, an unbroken sequence of that node's
+  increments. Payload: the timestamp of the series' start (u64), and the sum (i128, in units of 10**-17). Its
+  actor is derived from the node's actor and that timestamp, so only the continuation of a series replaces it.
+  A node extends a series for ten days after its last increment, and then begins a new one.
+* **HEAD**: a key's metadata, as opposed to its string. Payload: its clear timestamp ``floor`` (u64), its
+  creation timestamp (u64), and the kind of its elements (u8, 0 for none). ``expires_at_ms`` is the key's
+  expiry.
 
-How a key's set reads:
+Reading the version set of a key:
 
-* Strings, tombstones and the floors of heads end what began before them, by their stamps: the greatest
-  is the *bottom*. Totals and creations that began at or below it are gone, as are the key's elements.
-* The expiry is that of the newest string or head; with a collection, of its heads alone. A head that
-  only begins a collection says nothing of it, so an EXPIRE that it has not seen counts. Once the expiry has
-  passed, it is the bottom itself. If the stamp of its head is greater, that stamp is the bottom, because a
-  fast clock may have stamped the key's writes after the expiry.
-* A head renews only a key that it names as created before the earlier expiry. Otherwise that expiry is the
-  bottom. The tombstone of a counter's head has the head's floor as its metadata, and beside a head that
-  renews the counter only this floor counts.
-* Totals above the bottom add up, with the string. A collection wins over both; of two, the later
-  creation.
+* Strings, tombstones and the clear timestamps of heads each supersede what began before them. The greatest of
+  these timestamps is ``bottom``. Totals, collections and elements that began at or below it are hidden.
+* The key's expiry is that of its newest string or head. For a collection, only heads count. A head that only
+  creates a collection sets no expiry, so a concurrent EXPIRE still applies. Once the expiry has passed, it
+  becomes ``bottom``. If the timestamp of its head is greater, that is used instead, because a fast clock may
+  have given the key's writes timestamps after the expiry.
+* A head renews a key (replaces an earlier expiry) only if its creation timestamp precedes that expiry.
+  Otherwise the earlier expiry becomes ``bottom``. The tombstone of a counter's expired head keeps the head's
+  clear timestamp as its metadata. If another head renews the counter, only this clear timestamp counts, and
+  not the tombstone itself.
+* A counter's value is the string plus the totals above ``bottom``. A collection wins over both, and of two
+  collections the one created later wins.
 
-How an element's set reads: its floor is the bottom of its key. The newest string is shown that a
-tombstone has not covered: an add that a remove has not seen survives it. Totals count that began after the
-newest string or tombstone.
+Reading the version set of an element: its ``floor`` is the ``bottom`` of its key. The newest string that no
+tombstone has replaced is shown, so an add survives a remove that has not seen it (add-wins). Totals count if
+they began after the newest string or tombstone.
 
-A field of a hash expires with the value that it shows. A new expiry is a HEAD in the field's own set. The
-head's metadata is a floor (u64), a reach (u64), and whether the head has a value (u8):
+A field of a hash expires with the value that it shows. Changing its expiry writes a HEAD into the field's own
+set. That head's metadata is a ``floor`` (u64), a ``reach`` (u64), and whether the head has a value (u8):
 
-* A head with a value repeats the string as its payload. Its floor is the stamp of that value, and the
-  head competes under that stamp. So a concurrent write wins, and so does a tombstone above the reach.
-* A head without a value belongs to a counter. Its floor is the field's bottom, and its reach is the beginning
-  of the newest series. The newest such head gives the expiry, if no value is shown and that series counts.
-* An expiry that has passed is the bottom, or the stamp of its value if that is greater. A series that began
-  after both proves that the expiry has passed. So time alone can only end a field, and never changes its
-  value.
-* A *dead head* has the flag of a tombstone, and stands for a value or head that has expired. Its metadata
-  ends with that expiry (u64).
+* A head with a value repeats the string as its payload. Its ``floor`` is the timestamp of that string, and
+  the head competes with other values under that timestamp. So a concurrent write wins, and so does a
+  tombstone above ``reach``.
+* A head without a value belongs to a counter. Its ``floor`` is the field's ``bottom``, and its ``reach`` is
+  the start of the newest series. The newest such head sets the expiry, if no value is shown and that series
+  counts.
+* An expiry that has passed becomes ``bottom``, or the timestamp of its value does if that is greater. A
+  series that began after both proves that the expiry has passed. So the passage of time can only remove a
+  field, and never changes its value.
+* A *dead head* has the tombstone flag, and replaces a value or head that has expired. Its metadata ends with
+  that expiry (u64).
 """
 
 from __future__ import annotations
@@ -69,7 +75,7 @@ __all__ = [
 TOTAL: Final = 2
 HEAD: Final = 3
 FOLD: Final = 0
-"""The actor of the folded total, which includes each series that ended at or before its timestamp."""
+"""The reserved actor of the folded total, which sums all series that ended at or before its timestamp."""
 EXPIRED: Final = 1
 """The kind of a tombstone that replaces an expired value. It hides all that began before that expiry."""
 SET: Final = 1
@@ -79,7 +85,7 @@ LIST: Final = 4
 STREAM: Final = 5
 
 _QUIET: Final = 864_000_000 << 16
-"""Ten days in timestamps."""
+"""A series that has been idle for this long is not extended: ten days, in timestamp units."""
 _SERIES_GAP: Final = 128
 """Half of ``stamps.GAP``: a series starts above concurrent backdated updates, but below blind writes."""
 _TOTAL: Final = struct.Struct("<Q16s")
@@ -118,7 +124,7 @@ def _series(value: Value) -> tuple[int, int] | None:
 
 
 def _head(value: Value) -> tuple[int, int, int] | None:
-    """Floor, creation and kind of a head, None for other values."""
+    """Decode a key's head as (clear timestamp, creation timestamp, kind). None for other values."""
     if value.kind != HEAD or value.flags == TOMBSTONE or len(value.payload) != _HEAD.size:
         return None
     floor, created, kind = _HEAD.unpack(value.payload)
@@ -126,7 +132,7 @@ def _head(value: Value) -> tuple[int, int, int] | None:
 
 
 def _kind_above(heads: Sequence[tuple[Value, tuple[int, int, int]]], bottom: int) -> int:
-    """The kind of the collection that was created last, 0 where none was above ``bottom``."""
+    """The kind of the most recently created collection, or 0 if none was created above ``bottom``."""
     created = [head[1:] for _, head in heads if 0 < head[2] <= STREAM and head[1] > bottom]
     return max(created, default=(0, 0))[1]
 
@@ -136,14 +142,14 @@ def _tells_expiry(value: Value, head: tuple[int, int, int], kind: int, bottom: i
 
     A head that only creates a collection does not, because other replicas may know an expiry.
     """
-    _, created, own = head
-    if own != kind or value.stamp <= bottom:
+    _, created, head_kind = head
+    if head_kind != kind or value.stamp <= bottom:
         return False
     return not kind or (created > bottom and (created != value.stamp or value.expires_at_ms >= 0))
 
 
 def _end_of(value: Value) -> int:
-    """The timestamp up to which the expiry of a value ends a key."""
+    """The timestamp up to which a value's expiry clears its key."""
     return max(min(value.expires_at_ms, 2**48 - 1) << 16, value.stamp)
 
 
@@ -151,35 +157,40 @@ def _is_renewed(dead: Value, heads: Sequence[tuple[Value, tuple[int, int, int]]]
     """Return True if a newer head renews the counter whose expiry left this tombstone."""
     if dead.kind != EXPIRED or len(dead.metadata) != 8 or dead.expires_at_ms < 0:
         return False
-    return any(not head[2] and one.stamp > dead.stamp and head[1] <= _end_of(dead) for one, head in heads)
+    return any(not head[2] and value.stamp > dead.stamp and head[1] <= _end_of(dead) for value, head in heads)
 
 
 def _earlier_end(expiring: Sequence[Value], heads: Sequence[tuple[Value, int]], now_ms: int) -> int:
-    """The latest expiry that had passed before the key was created again.
+    """The latest expiry that had passed before the key was created again, as a timestamp, or 0.
 
-    The writers of the newer heads had not heard of it, so they do not renew what it has ended.
+    The writers of the newer heads did not know of that expiry, so their heads must not revive the expired
+    data.
 
     Args:
-        expiring: The values that tell an expiry.
-        heads: The heads of the key's kind, each with the creation that it names.
+        expiring: The values that set an expiry.
+        heads: The heads of the key's kind, each with its creation timestamp.
     """
     ends = [0]
-    for one in expiring:
-        end = _end_of(one)
-        newer = [(head, created) for head, created in heads if head.stamp > one.stamp]
+    for value in expiring:
+        end = _end_of(value)
+        newer = [(head, created) for head, created in heads if head.stamp > value.stamp]
         is_renewed = any(created <= end and head in expiring for head, created in newer)
-        if 0 <= one.expires_at_ms <= now_ms and not is_renewed and any(created > end for _, created in newer):
+        if (
+            0 <= value.expires_at_ms <= now_ms
+            and not is_renewed
+            and any(created > end for _, created in newer)
+        ):
             ends.append(end)
     return max(ends)
 
 
 def may_lapse(data: bytes) -> bool:
-    """Whether a head of a key has metadata. Such a head says that all fields may expire before the key."""
+    """Whether all fields of a hash may expire before the key does. A head with metadata signals this."""
     return any(_head(value) and value.metadata for value in decode(data)[1])
 
 
 def _field_head(value: Value) -> tuple[int, int, int] | None:
-    """The floor and the reach of a field's head, and whether it has a value; None for other values."""
+    """Decode a hash field's head as (``floor``, ``reach``, has a value). None for other values."""
     if value.kind != HEAD or len(value.metadata) != _HEAD.size + 8 * (value.flags == TOMBSTONE):
         return None
     floor, reach, has_value = _HEAD.unpack_from(value.metadata)
@@ -187,36 +198,36 @@ def _field_head(value: Value) -> tuple[int, int, int] | None:
 
 
 def written_at(value: Value) -> int:
-    """The timestamp under which a value of an element competes."""
+    """The timestamp under which an element's value competes with its siblings."""
     return head[0] if (head := _field_head(value)) else value.stamp
 
 
-def _passed(value: Value, began: int, now_ms: int) -> int | None:
+def _passed(value: Value, series_start: int, now_ms: int) -> int | None:
     """The expiry of a field's value as a timestamp; None if it has not passed."""
     is_dead = value.flags == TOMBSTONE
     expiry = int.from_bytes(value.metadata[_HEAD.size :], "little") if is_dead else value.expires_at_ms
     end = max(min(expiry, 2**48 - 1) << 16, value.stamp) if expiry else 0
-    return end if is_dead or (expiry >= 0 and (expiry <= now_ms or began > end)) else None
+    return end if is_dead or (expiry >= 0 and (expiry <= now_ms or series_start > end)) else None
 
 
 def _look_at_element(values: Sequence[Value], floor: int, now_ms: int) -> View:
     """The view of an element, without its total."""
     heads = [(value, head) for value in values if (head := _field_head(value))]
     untyped = [value for value in values if not _series(value) and not _field_head(value)]
-    began = max((series[0] for value in values if (series := _series(value))), default=0)
+    series_start = max((series[0] for value in values if (series := _series(value))), default=0)
     deleted = max((value.stamp for value in untyped if value.flags == TOMBSTONE), default=0)
     bottom = max([floor, *(written_at(value) for value in values if not _series(value))])
-    rivals = [value for value in untyped if value.flags != TOMBSTONE]
-    rivals += [value for value, (_, reach, has_value) in heads if has_value and reach >= deleted]
-    shown = max(rivals, key=lambda value: (written_at(value), age(value)), default=None)
-    if shown is not None and written_at(shown) > floor:
-        if (end := _passed(shown, began, now_ms)) is None:
-            return View(0, shown.expires_at_ms, bottom, shown, None)
+    candidates = [value for value in untyped if value.flags != TOMBSTONE]
+    candidates += [value for value, (_, reach, has_value) in heads if has_value and reach >= deleted]
+    winner = max(candidates, key=lambda value: (written_at(value), age(value)), default=None)
+    if winner is not None and written_at(winner) > floor:
+        if (end := _passed(winner, series_start, now_ms)) is None:
+            return View(0, winner.expires_at_ms, bottom, winner, None)
         bottom = max(bottom, end)
-    bare = [(age(value), value, reach) for value, (_, reach, has_value) in heads if not has_value]
-    for _, newest, reach in sorted(bare)[-1:]:
+    counter_heads = [(age(value), value, reach) for value, (_, reach, has_value) in heads if not has_value]
+    for _, newest, reach in sorted(counter_heads)[-1:]:
         if reach > bottom:
-            if (end := _passed(newest, began, now_ms)) is None:
+            if (end := _passed(newest, series_start, now_ms)) is None:
                 return View(0, newest.expires_at_ms, bottom, None, None)
             bottom = max(bottom, end)
     return View(0, -1, bottom, None, None)
@@ -226,28 +237,28 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
     """The view of a key, without its total."""
     heads = [(value, head) for value in values if (head := _head(value))]
     untyped = [value for value in values if value.stamp > floor and not _series(value) and not _head(value)]
-    floors = [head[0] for value, head in heads if value.stamp > floor]
-    floors += [int.from_bytes(value.metadata, "little") for value in untyped if _is_renewed(value, heads)]
+    clears = [head[0] for value, head in heads if value.stamp > floor]
+    clears += [int.from_bytes(value.metadata, "little") for value in untyped if _is_renewed(value, heads)]
     untyped = [value for value in untyped if not _is_renewed(value, heads)]
-    bottom = max([floor, *floors, *(value.stamp for value in untyped)])
+    bottom = max([floor, *clears, *(value.stamp for value in untyped)])
     expires_at_ms = -1
     value = max(untyped, key=age, default=None)
     if value is not None and value.stamp < bottom:
         value = None
     kind = _kind_above(heads, bottom)
-    called = [one for one, head in heads if _tells_expiry(one, head, kind, bottom)]
-    newest = max(called, key=age, default=None if kind else value)
+    expiry_heads = [sibling for sibling, head in heads if _tells_expiry(sibling, head, kind, bottom)]
+    newest = max(expiry_heads, key=age, default=None if kind else value)
     if newest and (newest.flags != TOMBSTONE or newest.kind == EXPIRED):
         expires_at_ms = newest.expires_at_ms
-    expiring = list(called)
+    expiring = list(expiry_heads)
     if value is not None and (value.kind == EXPIRED or not (kind or value.flags == TOMBSTONE)):
         expiring.append(value)
-    creations = [(one, head[1]) for one, head in heads if head[2] == kind]
+    creations = [(sibling, head[1]) for sibling, head in heads if head[2] == kind]
     bottom = max(bottom, _earlier_end(expiring, creations, now_ms))
     if value is not None and (value.flags == TOMBSTONE or value.stamp < bottom):
         value = None
     if 0 <= expires_at_ms <= now_ms:
-        bottom = max(bottom, expires_at_ms << 16, *(one.stamp for one in called))
+        bottom = max(bottom, expires_at_ms << 16, *(sibling.stamp for sibling in expiry_heads))
         expires_at_ms, value = -1, None
         kind = _kind_above(heads, bottom)
     if value is not None and not is_live(value, now_ms):
@@ -256,11 +267,14 @@ def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
 
 
 def look(data: Buffer, floor: int, now_ms: int, element: bool = False) -> View:
-    """Read a version set above ``floor``: the bucket's floor, or for an element the bottom of its key."""
+    """Compute the visible state of a version set, ignoring everything at or below ``floor``.
+
+    For a key, ``floor`` is the bucket's flush timestamp. For an element, it is the ``bottom`` of its key.
+    """
     values = decode(data)[1]
     view = (_look_at_element if element else _look_at_key)(values, floor, now_ms)
     totals = [(value, series) for value in values if (series := _series(value))]
-    # A fold includes all series that ended before it.
+    # The folded total already includes all series that ended before it.
     folded = max(
         (value.stamp for value, _ in totals if value.actor == FOLD and value.stamp > floor), default=0
     )
@@ -276,14 +290,16 @@ def glance(data: bytes, floor: int, now_ms: int, element: bool) -> tuple[int, in
     """Read a version set like ``look``, but return only numbers.
 
     Returns:
-        The view's kind, expiry and bottom. Then the offsets in ``data`` of its value's metadata, of the
-        payload, and of the payload's end; all are 0 without a value. Then whether the view has a total.
+        The view's kind, expiry and ``bottom``. Then the offsets in ``data`` of its value's metadata, of the
+        payload, and of the payload's end, all 0 without a value. Then whether the view has a total.
     """
     view, values = look(data, floor, now_ms, element), decode(data)[1]
     start = middle = stop = 0
     if view.value is not None:
         # The bodies of the values are the end of a set.
-        start = len(data) - sum(len(one.metadata + one.payload) for one in values[values.index(view.value) :])
+        start = len(data) - sum(
+            len(sibling.metadata + sibling.payload) for sibling in values[values.index(view.value) :]
+        )
         middle = start + len(view.value.metadata)
         stop = middle + len(view.value.payload)
     return view.kind, view.expires_at_ms, view.bottom, start, middle, stop, view.total is not None
@@ -295,7 +311,7 @@ def head_payload(floor: int, created: int, kind: int) -> bytes:
 
 
 def created(data: bytes, kind: int) -> int:
-    """The latest creation among the heads of one kind; 0 without such a head."""
+    """The latest creation timestamp among the heads of one kind, or 0 if there is no such head."""
     heads = [head for value in decode(data)[1] if (head := _head(value))]
     return max([head[1] for head in heads if head[2] == kind], default=0)
 
@@ -303,13 +319,13 @@ def created(data: bytes, kind: int) -> int:
 def increment(
     data: Buffer, bottom: int, actor: int, stamp: int, delta: int, earliest: int = 0, dot_earliest: int = 0
 ) -> bytes:
-    """``data`` after an increment by ``delta`` units: the actor's series goes on, or begins.
+    """Return ``data`` after an increment by ``delta`` units, which extends or begins the actor's series.
 
     Args:
-        earliest: If it is not 0, a new series is backdated to just above this timestamp and all that the set
-            knows. A concurrent SET then resets it.
-        dot_earliest: If it is not 0, the dot is backdated, at most to this timestamp and to the start of its
-            series. The next update ranks above the dot, and would otherwise hide that SET.
+        earliest: If it is not 0, a new series is backdated to just above this timestamp and all those in the
+            set. A concurrent SET then resets it.
+        dot_earliest: If it is not 0, the increment's dot is backdated, but not below this timestamp or the
+            start of its series. The next update ranks above the dot, and would otherwise hide that SET.
     Raises:
         InvalidRequest: ``stamp`` is not greater than all that the set knows.
         OverflowError: ``delta`` has more than 128 bits.
@@ -353,5 +369,5 @@ def is_ahead(data: Buffer, known: Buffer, actor: int, since: int, reach: int = 0
         if (series := _series(value)) and value.actor == mix(actor ^ series[0]):
             least.setdefault(value.actor, since - reach)
     seen = dict(before)
-    news = {name: stamp for name, stamp in entries if stamp > seen.get(name, 0)}
-    return bool(news) and all(name in least and stamp >= least[name] for name, stamp in news.items())
+    unseen = {name: stamp for name, stamp in entries if stamp > seen.get(name, 0)}
+    return bool(unseen) and all(name in least and stamp >= least[name] for name, stamp in unseen.items())

@@ -2,7 +2,7 @@
 
 A clock is an immutable set of pairs (actor, counter), each with the time of its last update. Actors are
 ``str`` or ``int`` (0 to 2**64 - 1), mixed at will; ints sort before strs, strs by code point. An absent
-actor counts as 0. Times serve truncation alone: they take no part in ``==``, ``hash`` or ``compare``.
+actor counts as 0. The times are used only by ``truncate``, and not by ``==``, ``hash`` or ``compare``.
 
 The bytes, little-endian, pinned by test vectors::
 
@@ -68,9 +68,9 @@ def _rank(actor: Actor) -> tuple[bool, Any]:
 class VectorClock(Mapping[Actor, int]):
     """An immutable vector clock.
 
-    ``a <= b`` reads "b has seen all of a", ``a < b`` "and more"; concurrent clocks are neither way. ``a |
-    b`` is ``a.merge(b)``. A clock is a read-only mapping from actors, in order, to their counters, but
-    never equals a dict. It is hashable, and can be pickled and copied.
+    ``a <= b`` means that b descends from a, and ``a < b`` that it has also seen more. Neither holds between
+    concurrent clocks. ``a | b`` is ``a.merge(b)``. A clock is a read-only mapping from actors, in order, to
+    their counters, but never equals a dict. It is hashable, and can be pickled and copied.
 
     Args:
         counters: Counter of each actor, 1 to 2**64 - 1; 0 leaves the actor out.
@@ -133,8 +133,9 @@ class VectorClock(Mapping[Actor, int]):
         return b"".join(parts)
 
     def increment(self, actor: Actor, now_ms: int = 0) -> VectorClock:
-        """This clock after an event of ``actor``: its counter one higher, its time ``now_ms`` or the later
-        one it had.
+        """Return a clock with the counter of ``actor`` one higher.
+
+        The pair's time becomes ``now_ms``, unless it was later already.
 
         Raises:
             InvalidRequest: The counter is 2**64 - 1 already. Otherwise as the class.
@@ -147,11 +148,10 @@ class VectorClock(Mapping[Actor, int]):
         return VectorClock.from_pairs((name, *pair) for name, pair in changed.items())
 
     def merge(self, other: VectorClock) -> VectorClock:
-        """Least upper bound: the greater counter of each actor with its time; of equal counters the later
-        time.
+        """Return the least upper bound of two clocks: the greater counter of each actor, with its time.
 
-        Returns one of the two objects when it is the result. Cost: O(pairs of both); tens of nanoseconds
-        for a few.
+        Of equal counters, the later time is kept. If one of the two clocks is the result, that object is
+        returned. Cost: O(pairs of both); tens of nanoseconds for a few.
         """
         _check_clock(other)
         actors = self._pairs.keys() | other._pairs.keys()
@@ -173,10 +173,10 @@ class VectorClock(Mapping[Actor, int]):
         return all(self.counter(actor) >= counter for actor, counter in other.items())
 
     def truncate(self, pairs_max: int = PAIRS_MAX) -> VectorClock:
-        """Drop the pairs with the oldest times until ``pairs_max`` >= 1 are left; of equal times the first
-        actor goes first.
+        """Drop the pairs with the oldest times until ``pairs_max`` >= 1 are left (Dynamo 4.4).
 
-        Afterwards a descendant may look concurrent: a false sibling, the price the paper admits.
+        Of equal times, the first actor is dropped first. Afterwards a descendant may look concurrent, which
+        creates a false sibling. The paper accepts this cost.
         """
         if index(pairs_max) < 1:
             raise InvalidRequest("pairs_max must be at least 1")

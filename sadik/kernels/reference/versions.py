@@ -1,19 +1,21 @@
-"""Version sets: the state of one key, as bytes. Event, merge, discard and views work on the encoding itself.
+"""Version sets: the siblings and the vector clock of one key, encoded as bytes (Dynamo 4.4).
 
-A version set holds, for each actor, ``seen`` (every event of that actor with stamp <= seen is known here),
-and the values still alive, each with its dot (actor, stamp). It is DVVSet with sparse counters (Almeida et
-al., "Scalable and accurate causality tracking for eventually consistent stores", and Garage's K2V).
+A version set has *entries* and *values*. The entries are its vector clock: for each actor (writer), a
+timestamp ``seen`` up to which all of that actor's writes are known. The values are the siblings that no known
+write has replaced, each identified by its *dot* (actor, timestamp). This is DVVSet with sparse counters
+(Almeida et al., "Scalable and accurate causality tracking for eventually consistent stores", and Garage's
+K2V). ``event`` applies a write, and ``merge`` reconciles two replicas. Both work on the encoding itself.
 Invariants of every encoded set:
 
-* entries sorted by actor, one per actor; values sorted by (actor, stamp), one per dot; each value's actor has
-  an entry with ``seen`` >= its stamp;
+* entries sorted by actor, one per actor; values sorted by (actor, timestamp), one per dot; each value's actor
+  has an entry with ``seen`` >= its timestamp;
 * equal states have equal bytes (the encoding is canonical);
 * the empty set (nothing known) is ``b""``; anything else starts with the version byte 1 and has at least one
   entry.
 
-The bytes, little-endian, fixed for version 1 for ever (pinned by test vectors). Fixed widths, heads before
-bodies: everything but the payload is found without decoding, and merge and comparison of dots never touch a
-payload's page::
+The encoding is little-endian, and version 1 must never change (test vectors pin it). Each value has a
+fixed-width *head* (unrelated to ``typed.HEAD``), and all heads precede the bodies. So everything but a
+payload is found without decoding, and merging or comparing dots never touches a payload's page::
 
     header     0  version, 1          u8
                1  zero                u8
@@ -22,7 +24,7 @@ payload's page::
     E entries     actor               u64     } 16 bytes each
                   seen                u64, >= 1
     V heads       actor               u64     } 32 bytes each
-                  stamp               u64, >= 1
+                  timestamp           u64, >= 1
                   expires_at_ms       i64, >= -1
                   payload bytes P     u32
                   metadata bytes M    u16
@@ -33,14 +35,15 @@ payload's page::
 A set of one actor and one value takes 54 bytes and its payload. A flag this version does not know makes a set
 invalid: its meaning could change what is alive. New flags come with a new version byte.
 
-Ids and stamps are uint64; times are Unix milliseconds below 2**63. ``Entries`` (a causal context) is a
-sequence of (actor, stamp), strictly ascending by actor, stamps from 1. A truncation *floor* is a stamp:
-values with stamp <= floor do not exist for a reader (FLUSHDB). A value is expired from the millisecond
-``expires_at_ms`` on. Every function that takes encoded sets raises ``CorruptRecord`` when the bytes are not a
-valid set, before reading beyond them, and ``InvalidRequest`` for numbers out of range and entries out of
-order. All cost one pass over entries and heads, plus the copy of what they return; what ``merge``,
-``keep_newest``, ``prune`` and ``forget`` leave as it is comes back as the object that was given, if that is
-``bytes``.
+Actors and timestamps are uint64; times are Unix milliseconds below 2**63. ``Entries`` (a causal context) is a
+sequence of (actor, timestamp), strictly ascending by actor, with timestamps from 1. ``floor`` is a bucket's
+flush timestamp (FLUSHDB): readers do not see values at or below it. A value is expired from the millisecond
+``expires_at_ms`` on.
+
+Every function raises ``CorruptRecord`` for an invalid encoded set, without reading beyond its bytes, and
+``InvalidRequest`` for numbers out of range and entries out of order. Each costs one pass over entries and
+heads, plus a copy of its result. If ``merge``, ``keep_newest``, ``prune`` or ``forget`` changes nothing, it
+returns the ``bytes`` object that it was given.
 
 The reference decodes a set, applies the rule, and encodes the result.
 """
@@ -243,10 +246,10 @@ def uncovered(values: list[Value], covers: Entries) -> list[Value]:
     return [value for value in values if value.stamp > seen.get(value.actor, 0)]
 
 
-def without_oldest(entries: Entries, valued: set[int]) -> list[tuple[int, int]]:
-    """Drop the oldest entries without values, down to the limit for a client's write."""
-    others = sorted((-stamp, actor) for actor, stamp in entries if actor not in valued)
-    kept = valued | {actor for _, actor in others[: max(0, ENTRIES_MAX - len(valued))]}
+def without_oldest(entries: Entries, with_values: set[int]) -> list[tuple[int, int]]:
+    """Truncate a clock to ENTRIES_MAX by dropping the oldest entries whose actors have no values."""
+    others = sorted((-stamp, actor) for actor, stamp in entries if actor not in with_values)
+    kept = with_values | {actor for _, actor in others[: max(0, ENTRIES_MAX - len(with_values))]}
     return [entry for entry in entries if entry[0] in kept]
 
 
@@ -263,13 +266,13 @@ def event(
 ) -> bytes:
     """Apply a write to ``current``: drop the values that ``covers`` has seen, and add the new value.
 
-    ``seen`` rises to ``covers``. ``covers=None`` covers everything in ``current``. ``()`` covers nothing, so
-    the new value becomes a sibling. Entries without values stay until ``forget`` or ``prune`` drops them.
-    Beyond ENTRIES_MAX, the oldest entries that had no values are dropped (Dynamo 4.4). A replica may then
-    bring an old value back as a sibling, but the key stays writable.
+    ``covers`` is the writer's causal context, and is merged into the entries. ``None`` covers everything in
+    ``current``. ``()`` covers nothing, so the new value becomes a sibling. Entries without values stay until
+    ``forget`` or ``prune`` drops them. Beyond ENTRIES_MAX, the oldest entries that had no values are dropped
+    (Dynamo 4.4). A replica may then bring an old value back as a sibling, but the key stays writable.
 
     Raises:
-        InvalidRequest: ``stamp`` is not greater than every stamp in ``current`` and ``covers``, or a
+        InvalidRequest: ``stamp`` is not greater than every timestamp in ``current`` and ``covers``, or a
             tombstone has a payload.
         LimitReached: More than SIBLINGS_MAX values would remain.
     """
@@ -300,17 +303,17 @@ def replace(
     metadata: Buffer,
     payload: Buffer,
 ) -> bytes:
-    """``event`` that covers everything in ``current``. The actor and the stamp must have 64 bits."""
+    """An ``event`` that replaces all siblings. The actor and the timestamp must fit into 64 bits."""
     return event(current, None, actor, stamp, flags, kind, expires_at_ms, metadata, payload)
 
 
 def merge(left: Buffer, right: Buffer) -> bytes:
     """Least upper bound: a value stays if both have its dot, or one has it and the other has not seen it.
 
-    Commutative, associative, idempotent, byte for byte. Should one dot ever stand for two values (a broken
-    promise of the actors), the one whose encoded head, metadata and payload compare greater stays, so that
-    replicas still converge.
-    Cost: one pass over both; nothing is built in the common case that one side already is the result.
+    The merge is commutative, associative and idempotent, byte for byte. If an actor ever used one dot for two
+    values, which it must not, the value whose encoded head, metadata and payload compare greater stays, so
+    that replicas still converge.
+    Cost: one pass over both sets. Nothing is allocated in the common case that one side is the result.
 
     Source: Dotted Version Vector Sets, function ``sync``, with sparse counters as in Garage's K2V.
     Raises:
@@ -347,7 +350,7 @@ def has_types(values: Iterable[Value]) -> bool:
 
 
 def keep_newest(data: Buffer) -> bytes:
-    """Keep only the newest value by (stamp, actor), and all entries. ``lww`` buckets merge by this rule."""
+    """Keep only the newest value by (timestamp, actor), and all entries: last write wins (``lww``)."""
     entries, values = decode(data)
     if has_types(values):
         return bytes(data)
@@ -355,10 +358,10 @@ def keep_newest(data: Buffer) -> bytes:
 
 
 def prune(data: Buffer, horizon: int) -> bytes:
-    """Drop tombstones with stamp < ``horizon``, then entries as ``forget`` does.
+    """Purge tombstones older than ``horizon``, then drop entries as ``forget`` does.
 
-    ``b""`` when nothing is left.
-    Safe only when no replica can still come back with what is forgotten here; ten days by default.
+    Returns ``b""`` if nothing is left. This is safe only if no replica can still return with a value that
+    these tombstones replaced. The horizon is ten days by default.
     """
     check_uint64(horizon)
     entries, values = decode(data)
@@ -369,10 +372,10 @@ def prune(data: Buffer, horizon: int) -> bytes:
 def forget(data: Buffer, horizon: int) -> bytes:
     """Drop the entries without values, if the whole set is older than ``horizon``. Tombstones stay.
 
-    Each start of a node is a new actor, so entries would pile up without this. The age of the whole set
-    counts, because an old entry may have lost its value to the newest write. A replica that missed that write
-    would bring the value back. This is safe only if no other copy holds a value below ``horizon``: always on
-    a single node, and otherwise as for ``prune``.
+    Each restart of a node creates a new actor, so entries would accumulate without this. The whole set must
+    be old, because an old entry may have lost its value to the newest write, and a replica that missed that
+    write would bring the value back. This is safe only if no other copy holds a value below ``horizon``:
+    always on a single node, and otherwise as for ``prune``.
     """
     check_uint64(horizon)
     entries, values = decode(data)
@@ -383,19 +386,19 @@ def without_bare(entries: Entries, values: Iterable[Value], horizon: int) -> lis
     """Drop the entries without values, if the whole set is older than ``horizon``."""
     if any(seen >= horizon for _, seen in entries):
         return list(entries)
-    valued = {value.actor for value in values}
-    return [entry for entry in entries if entry[0] in valued]
+    with_values = {value.actor for value in values}
+    return [entry for entry in entries if entry[0] in with_values]
 
 
 def ephemeral(actor: int) -> int:
-    """The second id of an actor, for writes that can be forgotten completely once they expire.
+    """An actor's second id, used for writes that can be purged without a trace once they expire.
 
-    A write may use it where it expires, and everything that it covers does so no later. A set that has
-    heard of such actors alone can be forgotten whole when its last value has expired: what a replica still
-    holds of its past has expired, too. Of other sets the entries must stay, or an overwritten value might
-    come back.
+    A write may use it if the write has an expiry, and everything that it replaces expires no later. A set
+    whose actors are all ephemeral can be dropped when its last value has expired, because any older value
+    that a replica still holds has expired too. Other sets must keep their entries, or an overwritten value
+    might come back.
 
-    These names begin with the 24 bits 5E 9A E1; an actor of another kind must not.
+    Ephemeral ids begin with the 24 bits 5E 9A E1, and other actors must not.
     """
     check_uint64(actor)
     return EPHEMERAL_MARK << 40 | actor & (1 << 40) - 1
@@ -404,7 +407,7 @@ def ephemeral(actor: int) -> int:
 def all_gone_at(data: Buffer) -> int:
     """The expiry of the set's last value, in Unix milliseconds, if all its actors are ephemeral.
 
-    It is 0 for a set without values, and -1 for a set with another actor.
+    It is 0 for a set without values, and -1 if an actor is not ephemeral or a value never expires.
     """
     entries, values = decode(data)
     if any(actor >> 40 != EPHEMERAL_MARK for actor, _ in entries):
@@ -421,7 +424,7 @@ def next_expiry(data: Buffer, after_ms: int) -> int:
 
 
 def is_lasting_value(data: Buffer, floor: int) -> bool:
-    """Whether a set is just one value above the floor, without expiry. It needs no garbage collection."""
+    """Whether a set is one untyped value above ``floor``, without expiry, and so holds no garbage."""
     check_uint64(floor)
     entries, values = decode(data)
     return len(entries) == 1 and [
@@ -434,9 +437,10 @@ def is_lasting_value(data: Buffer, floor: int) -> bool:
 
 
 def due(left: Buffer, met: Buffer, now_ms: int) -> int:
-    """The deadline to add for the written set ``left``: its earliest expiry, or -1 for none.
+    """The expiry deadline to schedule for the newly written set ``left``: its earliest expiry, or -1.
 
-    It is also -1 if a value of the previous set ``met`` expires between now and then.
+    It is also -1 if a value of the previous set ``met`` expires between now and then, because that deadline
+    is scheduled already.
     """
     first = min((value.expires_at_ms for value in decode(left)[1] if value.expires_at_ms >= 0), default=-1)
     known = [value.expires_at_ms for value in decode(met)[1] if value.expires_at_ms > now_ms]
@@ -449,11 +453,12 @@ def context(data: Buffer) -> list[tuple[int, int]]:
 
 
 def stamp_max(data: Buffer) -> int:
-    """The greatest stamp in entries, 0 for the empty set."""
+    """The greatest timestamp in the entries, or 0 for the empty set."""
     return max((stamp for _, stamp in context(data)), default=0)
 
 
 def age(value: Value) -> tuple[int, int]:
+    """The sort key of last write wins. A greater key is a newer value."""
     return value.stamp, value.actor
 
 
@@ -462,7 +467,7 @@ def is_live(value: Value, now_ms: int) -> bool:
 
 
 def siblings(data: Buffer, floor: int, now_ms: int) -> list[Value]:
-    """Live values above ``floor``, newest first by (stamp, actor): no tombstones, nothing expired."""
+    """The live values above ``floor``, newest first by (timestamp, actor). No tombstones or expired ones."""
     check_uint64(floor)
     check_time(now_ms)
     untyped = [value for value in decode(data)[1] if value.kind not in TYPED]
@@ -471,10 +476,10 @@ def siblings(data: Buffer, floor: int, now_ms: int) -> list[Value]:
 
 
 def newest(data: Buffer, floor: int, now_ms: int) -> Value | None:
-    """The value that RESP GET shows: the newest above ``floor`` by (stamp, actor).
+    """The value that a Redis GET returns: the newest above ``floor`` by (timestamp, actor).
 
-    None when that one is a tombstone, expired, or absent. A tombstone competes: a delete newer than every
-    value hides older siblings from this view.
+    Returns None if that value is a tombstone or expired, or if there is none. So a tombstone that is newer
+    than every value hides the older siblings.
     """
     check_uint64(floor)
     check_time(now_ms)
@@ -484,7 +489,7 @@ def newest(data: Buffer, floor: int, now_ms: int) -> Value | None:
 
 
 def is_dead(data: Buffer) -> bool:
-    """True when no value but tombstones is left (expiry is not looked at)."""
+    """Whether a set holds no values other than tombstones. Expiry is ignored."""
     return all(value.flags == TOMBSTONE for value in decode(data)[1])
 
 
@@ -497,13 +502,13 @@ def mix(word: int) -> int:
 
 
 def fingerprint(digest: Buffer, data: Buffer) -> int:
-    """uint64 over the 16-byte digest and the dots of values and tombstones: what Merkle leaves sum up.
+    """Hash the key's digest and the dots of all values and tombstones to the uint64 that Merkle leaves sum.
 
-    0 exactly when there is no value: a replica that only remembers what it saw equals one that holds nothing.
-    Nodes compare it, so it is pinned: ``h = 0``; for each word of digest[0:8], digest[8:16]
-    (little-endian), then actor and stamp of each value in order: ``h = mix((h ^ word) +
-    0x9E3779B97F4A7C15)``; at last 0 becomes 1. ``mix`` is the finaliser of splitmix64. Not cryptographic: a
-    digest that users cannot choose freely goes in first.
+    It is 0 exactly when there is no value, so a replica that has only entries equals one that has nothing.
+    Nodes compare fingerprints, so the formula must not change. Start with ``h = 0``. For each word of
+    digest[0:8], digest[8:16] (little-endian), then the actor and timestamp of each value in order, set ``h =
+    mix((h ^ word) + 0x9E3779B97F4A7C15)``. A final 0 becomes 1. ``mix`` is the finaliser of splitmix64. It is
+    not cryptographic, but starts from a digest that users cannot choose freely.
 
     Raises:
         ValueError: ``digest`` is shorter than 16 bytes.
@@ -532,7 +537,7 @@ def hidden_elements(
     key: bytes,
     bottom: int,
 ) -> tuple[list[bytes], bytes]:
-    """The digests and the fingerprints (uint64 each) of a key's elements with no stamp above ``bottom``.
+    """Return the digests and fingerprints (uint64 each) of a key's elements that ``bottom`` hides entirely.
 
     Args:
         digests, name_lengths, set_lengths, names, sets: The columns of a packed scan.
@@ -544,16 +549,18 @@ def hidden_elements(
     count = len(bytes(digests)) // 16
     if not len(bytes(name_lengths)) == len(bytes(set_lengths)) == 4 * count:
         raise ValueError("the lengths are not those of so many records")
-    found, prints = [], b""
-    lengths = zip(*(struct.unpack(f"<{count}I", one) for one in (name_lengths, set_lengths)), strict=True)
+    hidden, prints = [], b""
+    lengths = zip(
+        *(struct.unpack(f"<{count}I", column) for column in (name_lengths, set_lengths)), strict=True
+    )
     for i, (name_bytes, set_bytes) in enumerate(lengths):
         if name_bytes > len(names) or set_bytes > len(sets):
             raise ValueError("the lengths reach beyond the records")
         name, names, stored, sets = names[:name_bytes], names[name_bytes:], sets[:set_bytes], sets[set_bytes:]
         if stored and name != key and name.startswith(key) and stamp_max(stored) <= bottom:
-            found.append(bytes(digests)[16 * i : 16 * i + 16])
-            prints += fingerprint(found[-1], stored).to_bytes(8, "little")
-    return found, prints
+            hidden.append(bytes(digests)[16 * i : 16 * i + 16])
+            prints += fingerprint(hidden[-1], stored).to_bytes(8, "little")
+    return hidden, prints
 
 
 def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> bytearray:
@@ -565,13 +572,13 @@ def fingerprints(count: int, digests: Buffer, data: Buffer, offsets: Buffer) -> 
         ValueError: A buffer is short, or offsets do not ascend within ``data``.
         CorruptRecord: A version set is malformed.
     """
-    names, sets, places = bytes(digests), bytes(data), memoryview(offsets).cast("B")
-    if count < 0 or len(names) < 16 * count or len(places) < 8 * (count + 1):
+    names, sets, raw_offsets = bytes(digests), bytes(data), memoryview(offsets).cast("B")
+    if count < 0 or len(names) < 16 * count or len(raw_offsets) < 8 * (count + 1):
         raise ValueError("digests and offsets are not those of so many sets")
-    at = struct.unpack_from(f"<{count + 1}q", places)
-    found = bytearray()
+    at = struct.unpack_from(f"<{count + 1}q", raw_offsets)
+    prints = bytearray()
     for i in range(count):
         if not 0 <= at[i] <= at[i + 1] <= len(sets):
             raise ValueError("offsets must ascend and lie within data")
-        found += fingerprint(names[16 * i : 16 * i + 16], sets[at[i] : at[i + 1]]).to_bytes(8, "little")
-    return found
+        prints += fingerprint(names[16 * i : 16 * i + 16], sets[at[i] : at[i + 1]]).to_bytes(8, "little")
+    return prints
