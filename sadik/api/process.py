@@ -1,8 +1,13 @@
-"""The node process: clock, files and network, the node, its listeners, and signals.
+"""The node process: builds the real environment, the node and its listeners, and handles signals.
 
-Start order: identity record (a new directory with seed nodes gets its cluster from one of them), engines,
-links to other nodes, RESP, HTTP, ready line. Stop order: the node leaves the map of Redis Cluster and hands
-over, listeners close, requests in progress are answered, background work ends, everything is synced, the
+``run`` is the entry point. ``assemble`` connects the parts, and takes the environment as an argument so that
+the clock, files and network can be simulated.
+
+Start order: the identity record (a new directory with seed nodes learns its cluster from one of them), the
+storage engines, the links to other nodes, RESP, HTTP, and the "ready" log line.
+
+Stop order: the node withdraws from the Redis Cluster slot map and hands its coordination over to other nodes,
+the listeners close, requests in flight are answered, background work ends, everything is synced, and the data
 directory is unlocked.
 """
 
@@ -60,7 +65,7 @@ from sadik.storage.installed import opener_of
 log = logging.getLogger("sadik.process")
 
 YOUNG_OBJECTS_MAX = 20_000
-"""Python's cycle collector runs after this many new objects. Those of one turn should be gone by then."""
+"""Python's cycle collector runs after this many new objects, by when those of one turn should be freed."""
 
 _Result = TypeVar("_Result")
 Drained = Callable[[], Awaitable[None]]
@@ -145,7 +150,7 @@ async def assemble(
         "When the certificate of the node or of its CA ends, in seconds since 1970; infinite without TLS.",
         lambda: certificates.expires_s if certificates else math.inf,
     )
-    facts = ServerFacts(
+    server_info = ServerFacts(
         node_id=node.identity.node_id,
         cluster=node.identity.cluster,
         started_ms=started_ms,
@@ -170,7 +175,7 @@ async def assemble(
         config,
         clock=clock,
         instruments=RespInstruments(registry),
-        facts=facts,
+        facts=server_info,
         certificates=certificates,
         logins=logins,
         quotas=quotas,
@@ -180,7 +185,7 @@ async def assemble(
     resp.monitors.connect(node.peers)
     resp.cluster.connect(node.identity.cluster_id, node.peers, node.transport.statistics)
     resp.sentinel.connect(node.identity.cluster_id, node.peers)
-    # Requests of HTTP and of other nodes are commands, too, so the executor ends after all of them.
+    # HTTP requests and requests from other nodes also run as commands, so the executor stops after them.
     cleanup.push_async_callback(resp.executor.stop)
     cleanup.push_async_callback(node.hand_over.finish)
     if drained is not None:
@@ -249,7 +254,7 @@ async def assemble(
 
 
 async def _start_cluster_port(resp: RespServer, config: NodeConfig) -> Address | None:
-    """Listen for clients of Redis Cluster; returns the bound address, or None without such a port."""
+    """Listen for Redis Cluster clients. Return the bound address, or None if there is no such port."""
     address, peer = config.resp.cluster, config.advertise or config.peer
     if address is None:
         return None
@@ -272,7 +277,7 @@ async def serve(
     drained: Drained | None = None,
     shared: memory.SharedUse | None = None,
 ) -> int:
-    """Run a node until a signal, or a fault of its membership; returns the exit code.
+    """Run a node until a stop signal or a fatal membership error. Return the exit code.
 
     Args:
         events: The result of ``configure_logging``.
@@ -286,8 +291,8 @@ async def serve(
         loop.add_signal_handler(number, stop.set)
     for number in IGNORED_SIGNALS:
         loop.add_signal_handler(number, log.info, "%s changes nothing: SIGTERM stops a node", number.name)
-    if doubt := doubt_about_secret(config.secret or b""):
-        log.warning("the secret %s, and they count: every client and node must give them, too", doubt)
+    if warning := doubt_about_secret(config.secret or b""):
+        log.warning("the secret %s, and they count: every client and node must give them, too", warning)
     for address in (config.peer, *config.seed_nodes):
         # Raises before anything is written, if an address has the wrong form.
         transport_for(address)
@@ -329,7 +334,7 @@ async def serve(
         watch.start()
         optional = {"resp-cluster": serving.resp_cluster_address, "probe": serving.probe_address}
         more = "".join(f"{name}={address} " for name, address in optional.items() if address)
-        # The supervisor of several processes says when their node is ready.
+        # On a multi-process node, the supervisor announces when the whole node is ready.
         announce(
             f"sadik-node {sadik.__version__} {'process' if config.process else 'ready'}: "
             f"node={node.identity.node_id} cluster={node.identity.cluster} "
@@ -377,16 +382,16 @@ async def _unless_stopped(work: Coroutine[Any, Any, _Result], stop: asyncio.Even
         await asyncio.wait((task, stopped), return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else None
     finally:
-        for one in (task, stopped):
-            one.cancel()
+        for future in (task, stopped):
+            future.cancel()
             with contextlib.suppress(asyncio.CancelledError):
-                await one
+                await future
 
 
 def advertised_at(bound: Address, peer: Address) -> str:
     """The address at which clients reach a listener. A wildcard host is replaced by the host of ``peer``.
 
-    Empty where that host is not known: a loopback address would be the reader's own machine.
+    Empty if that host is unknown, because a loopback address would lead a client to its own machine.
     """
     if bound.is_everywhere and peer.is_loopback:
         return ""

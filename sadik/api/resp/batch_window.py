@@ -1,14 +1,19 @@
-"""Decides when the next turn begins: at once, or when more clients have sent their next requests.
+"""Adaptive batching: decides whether the next turn starts at once or waits for more clients' requests.
 
-A turn costs every node of a cluster much more than an operation does, so one turn of many operations is
-better than many turns of one. Input therefore gathers while requests are under way that will be answered
-soon, and then for the next requests of the clients that were answered.
+A turn has a fixed cost on every node of a cluster that is much higher than the cost of one operation, so one
+large turn is better than many small ones. As in Nagle's algorithm, input therefore accumulates while earlier
+requests are in flight. ``Batcher`` owns the window, and reports when requests are sent and answered. A turn
+waits in two phases:
 
-Slow requests hold nobody back. A turn does not wait for requests that need another site, for requests that
-take longer than usual because a replica stands still, or for clients that take their time.
+1. for the replies to the requests in flight that are expected soon (``awaited``);
+2. for the next requests of the clients that have just received those replies.
 
-To wake up for each request costs the node more than the request's operation. So while a turn waits for many
-clients, the node pauses, and then reads their input together. A message from another node ends the pause.
+Slow requests never delay other clients. A turn does not wait for requests that need another site, for
+requests that take longer than usual because a replica hangs, or for slow clients.
+
+Waking up for a request costs the node more than executing it. So while a turn waits for many clients, the
+node *pauses* its event loop, and then reads their input in one go. A message from another node ends the
+pause.
 
 This module is compiled (``batch_window.pxd``).
 """
@@ -24,7 +29,7 @@ from sadik.env.clock import Clock, monotonic_ns
 from sadik.kernels import resp
 
 _GATHER_S: Final = 0.003
-"""The time that a turn waits for answers, and again for the next requests of the answered clients."""
+"""How long a turn waits for replies, and then again for the next requests of the answered clients."""
 _GATHER_MAX_S: Final = 0.02
 """The longest wait for answers, if requests usually take longer than ``_GATHER_S``."""
 _IDLE_NS: Final = 10_000_000
@@ -36,22 +41,21 @@ _PAUSE_MIN_NS: Final = 60_000
 _PAUSE_MAX_NS: Final = 300_000
 """The longest pause."""
 _SKIPPED_WAITS_MAX: Final = 255
-"""The most turns that skip the wait for clients. Their number doubles after each wait in vain."""
+"""The most turns that skip the wait for clients. The number doubles after each wait that times out."""
 
 
 class BatchWindow:
     """Gathers the input of all connections of one server.
 
     Args:
-        turn: Begins a turn, which takes the input by ``take``.
+        turn: Starts a turn, which must call ``take`` to get the input.
         has_others: Whether requests go to other nodes, too. A node that is alone never waits.
         pause: Keeps the event loop from running for some seconds, or until another node sends something.
 
     Attributes:
         ready_queue: The queue of client buffers with input. Each connection attaches its buffer to it.
         arrived_ns: Monotonic time at which the first input of the next turn came.
-        awaited: Requests under way that are waited for, with the time at which they were sent out; the newest
-            last.
+        awaited: The in-flight requests that the next turn waits for, with their send times, oldest first.
     """
 
     def __init__(
@@ -76,9 +80,10 @@ class BatchWindow:
         self._usual_s = 0.0
         self._answered_ns = 0
         self._pause = pause
-        # The usual gap between the requests of two clients.
+        # The estimated time between the arrivals of two clients' requests. It sets the length of a pause.
         self._pace_ns = 0
-        # The start of the present wait, and the number of its clients. These give the next sample of the gap.
+        # The start of the current wait, and the number of clients that it waits for. They give the next
+        # sample of that estimate.
         self._paced_since_ns = self._paced_clients = 0
         self._waits_to_skip = 0
         self._waits_to_skip_next = 1
@@ -92,7 +97,7 @@ class BatchWindow:
             self._waits_to_skip_next = min(2 * self._waits_to_skip_next, _SKIPPED_WAITS_MAX)
         buffers = self.ready_queue.take()
         if self._is_gathered:
-            # Input that is left from an earlier turn is no lone request.
+            # Input that is left over from an earlier turn does not count as a single sender's request.
             self._gathering.note(len(buffers) + (not self.ready_queue.is_received))
         self._is_gathered = True
         return buffers
@@ -102,7 +107,7 @@ class BatchWindow:
         self._end_wait()
 
     def on_sent(self, requests: Hashable) -> None:
-        """Note that some requests are under way, and will be answered soon."""
+        """Record that some requests are in flight, and that their replies are expected soon."""
         self.awaited[requests] = monotonic_ns(self._clock)
 
     def on_answered(
@@ -121,7 +126,7 @@ class BatchWindow:
             self.awaited.pop(requests, None)
             self._usual_s += (min(took_s, _GATHER_MAX_S) - self._usual_s) / 8
         elif took_s > self._answer_wait_s():
-            # These clients are out of step with the others.
+            # These clients are out of step with the others, so the next turn does not wait for them.
             return
         if self._awaits(now_ns):
             return
@@ -136,11 +141,11 @@ class BatchWindow:
             self._wait_for_clients(now_ns)
 
     def _answer_wait_s(self) -> float:
-        """The time to wait for answers: about twice the usual latency. Turns in between would be small."""
+        """How long to wait for replies: about twice the usual latency. Earlier turns would be small."""
         return min(max(_GATHER_S, 2 * self._usual_s), _GATHER_MAX_S)
 
     def _awaits(self, now_ns: int) -> bool:
-        """Whether requests are under way that will be answered soon."""
+        """Whether replies are expected soon. Stops waiting for requests that are overdue."""
         if self.awaited and now_ns - next(reversed(self.awaited.values())) > self._answer_wait_s() * 1e9:
             self.awaited.clear()
         return bool(self.awaited)
@@ -164,8 +169,8 @@ class BatchWindow:
         """Begin the turn: every client that it waits for has sent something."""
         self._waits_to_skip_next = max(self._waits_to_skip_next // 2, 1)
         if self._paced_clients:
-            pace_ns = (monotonic_ns(self._clock) - self._paced_since_ns) // self._paced_clients
-            self._pace_ns = pace_ns if pace_ns < self._pace_ns else (3 * self._pace_ns + pace_ns) // 4
+            gap_ns = (monotonic_ns(self._clock) - self._paced_since_ns) // self._paced_clients
+            self._pace_ns = gap_ns if gap_ns < self._pace_ns else (3 * self._pace_ns + gap_ns) // 4
         self._end_wait()
 
     def _wait_for_clients(self, now_ns: int) -> None:
@@ -177,7 +182,10 @@ class BatchWindow:
                 self._loop.call_soon(self._pause_for_clients, missing + 1)
 
     def _pause_for_clients(self, missing_before: int) -> None:
-        """Pause until about half of the missing clients have sent, unless the last pause has brought none."""
+        """Pause until about half of the missing clients should have sent their requests.
+
+        Does nothing if none of them sent anything during the previous pause.
+        """
         missing = self.ready_queue.missing
         pause_ns = min(missing * self._pace_ns // 2, _PAUSE_MAX_NS)
         if self._waits and _PAUSE_CLIENTS_MIN <= missing < missing_before and pause_ns >= _PAUSE_MIN_NS:

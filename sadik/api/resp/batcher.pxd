@@ -51,9 +51,12 @@ cdef class Batcher:
     cpdef _run_batch(self, BatchRuns runs, Batch batch)
     @cython.locals(instruments=RespInstruments)
     cpdef _answer_bucket(self, BatchRuns runs, Batch batch, numbers, bucket)
-    @cython.locals(instruments=RespInstruments, figures=CommandFigures, took_ns=int64_t, took_us=int64_t, total=int64_t, count=int64_t)
+    @cython.locals(
+        instruments=RespInstruments, statistics=CommandFigures, took_ns=int64_t, took_us=int64_t,
+        total=int64_t, count=int64_t
+    )
     cpdef _count(self, BatchRuns runs, counts)
-    cpdef _close(self, BatchRuns runs, numbers, needing)
+    cpdef _close(self, BatchRuns runs, numbers, needing_attention)
     @cython.locals(buffer=ClientBuffer, commands=list, again=list, ended=list)
     cpdef list _run_mixed(self, BatchRuns runs, Batch batch, list others)
     @cython.locals(runs=BatchRuns, batch=Batch, arrived_ns=int64_t, buffer=ClientBuffer)

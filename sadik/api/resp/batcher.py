@@ -1,16 +1,24 @@
-"""Runs one turn of the Redis interface: the input of all connections, in rounds.
+"""Runs one turn of the Redis interface: turns the input of all connections into batches, and replies.
 
-In each round every connection adds the *fast-path* commands at the head of its input to one batch. A kernel
-parses these commands, and another one writes their replies. The operations of one connection in a batch are a
-*run*. Operations that the batch could not do go to their handlers (``leftovers.py``).
+``batch_window.py`` decides when a turn starts, and calls ``Batcher._turn``. A turn has up to
+``_ROUNDS_PER_TURN`` *rounds*. In each round:
 
-The other commands at the head of each connection's input go to the executor (``pipelines.py``).
+1. A kernel parses the *fast-path* commands (such as GET and SET) at the head of each connection's input into
+   one shared batch. The consecutive operations that one connection contributes are a *run*.
+2. The batch goes to the coordinator (``node/coordinator/batches.py``). It calls ``_answer`` when runs are
+   complete, possibly in a later turn, and another kernel writes their replies. Operations that the batch
+   could not execute go to their command handlers (``leftovers.py``).
+3. Any other command at the head of a connection's input goes to the executor (``pipelines.py``).
 
-A connection *waits* until its commands are answered, and contributes nothing more. So each connection's order
-is kept. There is no order between connections.
+A connection *waits* until its commands are answered, and contributes nothing more until then. This preserves
+each connection's order. There is no order between connections.
 
-While too many operations are in flight, connections queue with their input unparsed
-(``commands/request_queue.py``). Their sockets are then read only up to a limit, so TCP slows the clients.
+Admission control: while too many operations are in flight, connections queue with their input unparsed
+(``commands/request_queue.py``). Their sockets are then read only up to a limit, so TCP flow control slows the
+clients. ``Batcher`` is the queue's ``QueueOwner``.
+
+In the kernels' interface, a *lane* is the ``ClientBuffer`` of a run, and ``buffer.owner`` is its
+``RespConnection``.
 
 This module is compiled (``batcher.pxd``).
 """
@@ -53,11 +61,11 @@ log = logging.getLogger("sadik.resp")
 _ROUNDS_PER_TURN: Final = 8
 _WINDOW_BUSY: Final = 4096
 _WINDOW_CALM: Final = 12_288
-"""These two count operations (``RequestQueue``)."""
+"""The admission window with and without congestion, in operations (see ``RequestQueue``)."""
 _ADMITTED_BYTES: Final = 128 * 1024
-"""A round takes queued connections until they have this much input."""
+"""A round admits queued connections until their input adds up to this many bytes."""
 _LEFT_OVER_MAX: Final = 64
-"""If a turn leaves more connections with input, they queue."""
+"""If more connections than this still have input at the end of a turn, they join the admission queue."""
 _STALL_US: Final = STALL_NS // 1000
 _NEED_INPUT: Final = resp.NEED_INPUT
 _COMMAND: Final = resp.COMMAND
@@ -90,7 +98,7 @@ class Batcher:
         may_gather: Returns False to begin turns without waiting for more input.
     Attributes:
         window: Begins the turns.
-        on_answered: Sees the runs of each batch that are answered, while a trace is recorded.
+        on_answered: While a trace is recorded, called with the runs of each batch that are answered.
     """
 
     def __init__(
@@ -136,7 +144,7 @@ class Batcher:
         self._refusal = b""
 
     def is_loading(self) -> bool:
-        """True until default quorums can be met for the first time. Later each request meets its own."""
+        """True until default quorums could be met once. After that, each request checks its own quorum."""
         if self._loading:
             self._loading = not self._readiness.was_ready()
         return self._loading
@@ -145,6 +153,7 @@ class Batcher:
         """Run the input of all connections in rounds: one batch, then the other commands."""
         taken = buffers = self.window.take()
         arrived_ns = self.window.arrived_ns
+        # After the process was paused, hold the input until it is clear which clients have given up.
         is_late = monotonic_ns(self._clock) > self._batches.awake_until_ns
         if is_late and self._waking.is_holding():
             for buffer in taken:
@@ -173,8 +182,8 @@ class Batcher:
                 if not buffers:
                     return
         except BaseException:
-            # After a bug some clients would wait for ever, or take one reply for another. A closed connection
-            # tells them correctly that the outcome is unknown.
+            # After a bug, some clients would wait for ever, or match replies to the wrong requests. A closed
+            # connection tells them correctly that the outcome is unknown.
             for buffer in taken:
                 buffer.owner.cut_off("an internal error")
             raise
@@ -183,7 +192,7 @@ class Batcher:
                 buffer.uncork()
             if self._queue.waiting and self._queue.has_room():
                 self._queue.admit_soon()
-        # A deep pipeline goes on in the next turn, after the new input of all clients. Its own socket is not
+        # A deep pipeline continues in the next turn, after the new input of all clients. Its socket is not
         # read meanwhile, or the client could send faster than it is served.
         if len(buffers) > _LEFT_OVER_MAX:
             buffers = self._enqueue(buffers, arrived_ns)
@@ -195,7 +204,7 @@ class Batcher:
     def _admit(
         self, buffers: list[resp.ClientBuffer], are_new: bool, arrived_ns: int
     ) -> list[resp.ClientBuffer]:
-        """Choose the connections of a round. Those of the last round continue while there is room."""
+        """Choose a round's connections. Those of the previous round continue while the window allows."""
         if not are_new and self._queue.has_room():
             return buffers
         admitted, size = self._enqueue(buffers, arrived_ns), 0
@@ -280,7 +289,7 @@ class Batcher:
                 self._queue.enter(runs, batch.count, batch.used + len(batch.values))
 
     def _answer(self, runs: BatchRuns, batch: columns.Batch, numbers: Sequence[int]) -> None:
-        """Send the replies of some runs."""
+        """Send the replies of the runs with the indexes ``numbers``. The coordinator calls this."""
         if self.on_answered is not None:
             self.on_answered(runs, batch, numbers)
         if len(batch.spans) == 1:
@@ -290,9 +299,9 @@ class Batcher:
         by_bucket: dict[bytes, list[int]] = {}
         for number in numbers:
             by_bucket.setdefault(runs.lanes[number].owner.session.bucket, []).append(number)
-        for name, some in by_bucket.items():
+        for name, bucket_numbers in by_bucket.items():
             try:
-                self._answer_bucket(runs, batch, some, self._store.bucket(name))
+                self._answer_bucket(runs, batch, bucket_numbers, self._store.bucket(name))
             except Exception:
                 log.exception("a batch's answers in one bucket were not sent")
 
@@ -301,20 +310,22 @@ class Batcher:
     ) -> None:
         instruments = self._instruments
         try:
-            commands, sent, rest, needing, uneven = runs.answer(numbers, batch, wall_ms(self._clock))
+            commands, sent, unsent, needing_attention, unfinished = runs.answer(
+                numbers, batch, wall_ms(self._clock)
+            )
             instruments.bytes_out.value += sent
-            for connection, data in rest:
+            for connection, data in unsent:
                 connection.send(data)
-            if uneven:
-                numbers = [number for number in numbers if number not in uneven]
-                self._answer_leftovers(runs, batch, uneven)
+            if unfinished:
+                numbers = [number for number in numbers if number not in unfinished]
+                self._answer_leftovers(runs, batch, unfinished)
             if numbers:
                 counts, hits, misses = runs.take_counts()
                 if hits or misses:
                     instruments.count_lookups(bucket, hits, misses)
                 instruments.ok_replies.value += commands
                 self._count(runs, counts)
-                self._close(runs, numbers, needing)
+                self._close(runs, numbers, needing_attention)
         except BaseException:
             self._cut_off_clients(runs, numbers)
             raise
@@ -331,21 +342,23 @@ class Batcher:
         took_ns = monotonic_ns(self._clock) - runs.arrived_ns
         took_us = took_ns // 1000
         for name, count in counts:
-            figures = instruments.figures[name]
-            figures.observe(took_us, count)
+            statistics = instruments.figures[name]
+            statistics.observe(took_us, count)
             total += count
         instruments.latency.observe(took_ns / 1e9, total)
 
-    def _close(self, runs: BatchRuns, numbers: Sequence[int], needing: Sequence[RespConnection]) -> None:
+    def _close(
+        self, runs: BatchRuns, numbers: Sequence[int], needing_attention: Sequence[RespConnection]
+    ) -> None:
         """Finish answered runs, and resume the connections that have more work waiting."""
         runs.unanswered -= len(numbers)
         if runs.in_flight and (runs.is_far or not runs.unanswered):
             self._queue.leave(runs)
-            whole = len(numbers) == len(runs.lanes)
-            buffers = runs.lanes if whole else [runs.lanes[number] for number in numbers]
+            is_all = len(numbers) == len(runs.lanes)
+            buffers = runs.lanes if is_all else [runs.lanes[number] for number in numbers]
             awaited = None if runs.is_far else runs
             self.window.on_answered(awaited, buffers, runs.arrived_ns, monotonic_ns(self._clock))
-        for connection in needing:
+        for connection in needing_attention:
             if connection.queued_bytes and self._waking.is_timeout(connection.waited_ns, True):
                 self._queue.note_abandoned(connection.queued_bytes)
                 connection.queued_bytes = 0
@@ -356,7 +369,7 @@ class Batcher:
     # Fast-path commands that a batch does not finish.
 
     def _hand_back(self, runs: BatchRuns, batch: columns.Batch) -> None:
-        """Give the commands of a batch back to their connections, so that each is refused by itself."""
+        """Return a batch's commands to their connections, so that each is checked and refused alone."""
         first = 0
         for buffer, stop in zip(runs.lanes, runs.stops, strict=True):
             buffer.owner.defer(words for _, _, words in resp.commands_of(batch, first, stop))
@@ -403,11 +416,12 @@ class Batcher:
 
     def _log_slow(self, runs: BatchRuns, batch: columns.Batch, took_us: int) -> None:
         """Put the first command of a batch into the slow log, for the whole batch."""
-        # The first operation of a command says how many the command has.
-        buffer, own = runs.lanes[0], memoryview(batch.commands).cast("i")[0] >> 8
-        ((_, _, words),) = resp.commands_of(batch, 0, own)
+        # The entry of a command's first operation holds the command's number of operations, shifted left by 8
+        # bits.
+        buffer, operation_count = runs.lanes[0], memoryview(batch.commands).cast("i")[0] >> 8
+        ((_, _, words),) = resp.commands_of(batch, 0, operation_count)
         self._instruments.slow_log.add(
-            buffer.owner.session, words, took_us, wall_ms(self._clock), beside=batch.count - own
+            buffer.owner.session, words, took_us, wall_ms(self._clock), beside=batch.count - operation_count
         )
 
     # Rounds with other commands.
@@ -451,13 +465,13 @@ class Batcher:
                 commands.append((connection, buffer.arguments or connection.command()))
         if runs.lanes:
             self._run_batch(runs, batch)
-            behind = {
+            waiting_ids = {
                 buffer.owner.session.id for buffer in runs.lanes if buffer.waiting or buffer.owner.pending
             }
             for connection, arguments in commands:
-                if connection.session.id in behind:
+                if connection.session.id in waiting_ids:
                     connection.defer([arguments])
-            commands = [received for received in commands if received[0].session.id not in behind]
+            commands = [received for received in commands if received[0].session.id not in waiting_ids]
         if commands:
             self._pipelines.run(commands, self.window, runs.arrived_ns, self.is_loading())
         for connection, text in ended:
@@ -471,16 +485,20 @@ class Batcher:
         return _buffers_with_work(again)
 
     def _pull(self, connection: RespConnection, runs: BatchRuns, batch: columns.Batch) -> int | ProtocolError:
-        """Take input from a connection off the fast path. In MULTI, for example, it comes as commands."""
+        """Parse the input of a connection that the fast-path kernel has skipped.
+
+        Its commands still join ``batch`` if the connection may use batches. In MULTI, for example, they are
+        returned as ordinary commands.
+        """
         buffer = connection.buffer
         before = batch.count
-        room = self._run_operations_max
+        operations_max = self._run_operations_max
         result: int | ProtocolError
         try:
             if connection.is_metered and connection.uses_batch:
-                result = metering.pull(connection, batch, room, self._instruments)
+                result = metering.pull(connection, batch, operations_max, self._instruments)
             else:
-                result = buffer.pull(batch if connection.uses_batch else None, buffer.prefix, room)
+                result = buffer.pull(batch if connection.uses_batch else None, buffer.prefix, operations_max)
         except ProtocolError as error:
             result = drop_traceback(error)
         if batch.count > before:

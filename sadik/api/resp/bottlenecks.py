@@ -1,7 +1,7 @@
 """Reports hot keys and large commands on the fast path to ``sadik doctor``.
 
-The executor does the same for commands that have handlers. Only a backlog or a stall leads here, so other
-batches pay nothing per command.
+The executor does the same for commands that run in handlers. ``batcher.py`` calls this module only during a
+backlog or after a stall, so other batches pay nothing per command.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SAMPLES: Final = 32
 
 
 def note_backlog(runs: resp.Runs, batch: columns.Batch, since_ns: int) -> None:
-    """Name the key that most commands of a batch write, if other clients have queued for long."""
+    """Report a hot key: one that most commands of a batch write, while other clients queue for long."""
     load: LoadMonitor = runs.lanes[0].owner.server.node.load
     if 2 * (load.clock.monotonic_ns() - since_ns) <= load.target_ns:
         return
@@ -37,13 +37,13 @@ def note_backlog(runs: resp.Runs, batch: columns.Batch, since_ns: int) -> None:
 
 
 def note_stall(runs: resp.Runs, batch: columns.Batch, took_us: int) -> None:
-    """Name the command that has blocked the event loop, if it makes up most of its batch."""
+    """Report the command that has blocked the event loop, if it makes up most of its batch."""
     load: LoadMonitor = runs.lanes[0].owner.server.node.load
     sizes = _command_sizes(batch)
     first, size = int(sizes.argmax()), int(sizes.max())
     if 2 * size > batch.count and not load.was_frozen():
-        name, place = _describe(runs, batch, first, first + size)
-        load.note("large_command", f"{took_us // 1000} ms by {name} on {place}")
+        name, key_description = _describe(runs, batch, first, first + size)
+        load.note("large_command", f"{took_us // 1000} ms by {name} on {key_description}")
 
 
 def _command_sizes(batch: columns.Batch) -> npt.NDArray[np.int32]:

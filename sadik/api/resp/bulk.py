@@ -1,4 +1,4 @@
-"""Runs many commands that come from no connection. Their fast-path commands share a batch."""
+"""Runs many commands that have no client connection, as in an import. Fast-path commands share batches."""
 
 from __future__ import annotations
 
@@ -31,19 +31,21 @@ async def find_refused(
     limits = server.limits
     prefix = bytes((len(session.bucket),)) + session.bucket
     batches = [(columns.Batch(limits.batch_operations_max, limits.batch_bytes_max), list[int]())]
-    (batch, numbers), room = batches[0], limits.batch_operations_max
+    (batch, numbers), operations_max = batches[0], limits.batch_operations_max
     # The other commands follow as one pipeline, and so do all later commands on their keys.
     others: list[int] = []
-    late: set[bytes] = set()
+    slow_path_keys: set[bytes] = set()
     for number, words in enumerate(commands):
-        if numbers and batch.count + 2 * len(words) > room:
-            batch, numbers = columns.Batch(room, limits.batch_bytes_max), []
+        if numbers and batch.count + 2 * len(words) > operations_max:
+            batch, numbers = columns.Batch(operations_max, limits.batch_bytes_max), []
             batches.append((batch, numbers))
-        if (not late or late.isdisjoint(words[1:2])) and resp.add_command(batch, prefix, words):
+        if (not slow_path_keys or slow_path_keys.isdisjoint(words[1:2])) and resp.add_command(
+            batch, prefix, words
+        ):
             numbers.append(number)
         else:
             others.append(number)
-            late.update(words[1:2])
+            slow_path_keys.update(words[1:2])
     replies: list[tuple[int, Reply]] = []
     for batch, numbers in batches:
         if numbers:

@@ -10,7 +10,7 @@ from sadik.node.data.memory import MemoryLimit
 
 _DEFAULT_SHARE: Final = 0.1
 _TIGHT_SHARE: Final = 0.7
-"""The default budget holds above this part of the memory limit. Below it, a burst harms nobody."""
+"""The default budget applies only above this share of the memory limit. Below it, a burst is harmless."""
 
 
 class BufferedClient(Protocol):
@@ -24,7 +24,7 @@ class BufferedClient(Protocol):
 
 
 class ClientBudget:
-    """Cuts off the clients with the largest buffers while all together take too much.
+    """Disconnects the clients with the largest buffers while the total exceeds the budget.
 
     Attributes:
         setting: Bytes, or percent of the node's memory limit with a ``%``. With "0" the default holds.
@@ -41,8 +41,8 @@ class ClientBudget:
         self._count(connection)
         if not 0 < (bytes_max := self._bytes_max()) < self._total:
             return
-        for one in list(self._sizes):
-            self._count(one)
+        for client in list(self._sizes):
+            self._count(client)
         by_size = sorted(self._sizes, key=self._sizes.__getitem__)
         # By default one client alone may fill its output limit, so that the largest value can be read.
         while self._total > bytes_max and len(by_size) > (self.setting == "0"):

@@ -1,7 +1,8 @@
-"""The ids of connections. No two processes of a cluster give the same id, and a later id is greater.
+"""Generates client ids that are unique in the cluster and grow with time.
 
-An id is a time in milliseconds, followed by the place of the process among the names of all members. It stays
-below 2**53 until 2094, so JavaScript and Lua keep it exactly. A cluster of one process counts from 1.
+An id is a time in milliseconds, followed by the index of the process among the sorted names of all members.
+It stays below 2**53 until 2094, so JavaScript and Lua represent it exactly. A cluster of one process counts
+from 1.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _EPOCH_MS: Final = 1_735_689_600_000
 
 
 def next_id(last: int, me: NodeId, members: Collection[NodeId], wall_ms: int) -> int:
-    """The id of a new connection of the process ``me``, which has given ``last`` before."""
+    """Return the id for a new connection of the process ``me``, whose previous id was ``last``."""
     if len(members) <= 1:
         return last + 1
     time_ms = max(wall_ms - _EPOCH_MS, last // MEMBERS_MAX + 1)

@@ -1,16 +1,18 @@
-"""A connection on the port for clients of Redis Cluster, and its MOVED replies.
+"""A connection on the Redis Cluster port, and the rules for when it replies with MOVED.
 
-The node serves every request, whatever its slot. But most clients ask for a new map only after MOVED. So the
-connection looks at the first command of each piece of input. If the key is another node's, the connection
-*marks* the key's slot, at most twice a second.
+The node can serve every request, whatever its slot, so MOVED only serves to correct a client's slot map: most
+clients fetch a new map only after MOVED. The connection therefore inspects the first command of each chunk of
+input. If another node is the master of its key, the connection *marks* the key's slot, at most twice per
+second.
 
-A command on a marked slot gets MOVED. The client sends such commands again, so no later command on one of
-their keys may be served before them. Fast-path commands are parsed by a kernel that knows nothing of marks.
-So the connection searches its input for these keys, and commands run one by one up to the last place found.
+A command on a marked slot gets MOVED. The client resends such commands, so no later command on one of their
+keys may be served before them. Fast-path commands are parsed by a kernel that knows nothing of marks. So the
+connection searches its raw input for these keys, and bypasses the fast path up to the last match.
 
-Some clients repeat a pipeline only as a whole, as ioredis does. MOVED for a part of a pipeline then reaches
-the program, and a new map fails the pipelines that the client has already formed. So a client gets no mark
-while it sends pipelines and waits for each, unless it has named a library that repeats single commands.
+Some clients, such as ioredis, retry a pipeline only as a whole. MOVED for a part of a pipeline then reaches
+the application as an error, and a new map fails the pipelines that the client has already formed. So no slot
+is marked while a client sends pipelines and waits for each, unless it has named a library that retries single
+commands.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ from sadik.kernels import digest
 _HEAD_BYTES: Final = 512
 """The first key of some input is looked for only within this many bytes."""
 _REACH_BYTES: Final = 4096
-"""A key is not marked if it recurs beyond this many bytes, because too many commands would run singly."""
+"""A key is not marked if it recurs beyond this offset: too many commands would bypass the fast path."""
 _PAUSE_NS: Final = 500_000_000
-"""The least time between two marks. One is not enough: redis-py asks for a new map after five MOVED."""
+"""The minimum time between two marks. One mark is not enough: redis-py reloads its map after five MOVED."""
 _MARKS_MAX: Final = 8
 _MARK_NS: Final = 30_000_000_000
 """The least lifetime of a mark. A client may send a long pipeline before it reads the first reply."""
@@ -93,7 +95,7 @@ class ClusterConnection(RespConnection):
         self._marked_ns = clock.monotonic_ns() - _PAUSE_NS
         # The end of the last piece of input, because the text of a mark may begin there.
         self._tail = b""
-        # The place in the input up to which commands run one by one.
+        # The offset in the input stream up to which commands bypass the fast path.
         self._watched = 0
 
     def begin(self, session: Session) -> None:
@@ -123,7 +125,7 @@ class ClusterConnection(RespConnection):
         raise CommandError(f"MOVED {slot} {mark.master.endpoint}")
 
     def _add_keys(self, mark: _MarkedSlot, keys: list[bytes]) -> None:
-        """Add keys to a mark. The input so far was not searched for them, so its commands run one by one."""
+        """Add keys to a mark. The input so far was not searched for them, so it bypasses the fast path."""
         if b"" not in mark.texts and (texts := {*map(_search_text, keys)} - mark.texts):
             mark.texts.update(texts if len(mark.texts) + len(texts) < _TEXTS_MAX else [b""])
             self._watch(self.buffer.received)
@@ -166,7 +168,7 @@ class ClusterConnection(RespConnection):
         self.buffer.receive(data)
 
     def _mark_if_foreign(self, key: bytes, data: bytes) -> None:
-        """Mark the slot of the first key of some input, if it is another node's and the time is right."""
+        """Mark the slot of an input chunk's first key, if another node is its master and MOVED is safe."""
         now_ns, slot = self._clock.monotonic_ns(), digest.key_slot(key)
         if now_ns - self._marked_ns < _PAUSE_NS or len(self._marks) >= _MARKS_MAX or slot in self._marks:
             return
@@ -194,7 +196,7 @@ class ClusterConnection(RespConnection):
         return data.endswith(b"\r\n") and _NEXT_COMMAND not in data
 
     def _search(self, data: bytes) -> None:
-        """Search new input for marked keys. Commands run one by one up to the last match."""
+        """Search new input for marked keys. Commands bypass the fast path up to the last match."""
         start = self.buffer.received - len(self._tail)
         piece = self._tail + data
         self._tail = piece[-_HEAD_BYTES:]
@@ -204,7 +206,7 @@ class ClusterConnection(RespConnection):
             self._watch(end)
 
     def _watch(self, end: int) -> None:
-        """Let the commands that begin before a place in the input run one by one."""
+        """Make the commands that begin before the input offset ``end`` bypass the fast path."""
         if end > self._watched:
             self._watched = end
             self.apply_session()
@@ -223,7 +225,7 @@ def first_key(data: bytes) -> bytes | None:
     at = _key_lines().get(lines[2].lower(), 0) if len(lines) > 5 else 0
     if not 0 < at < len(lines) - 1 or lines[at - 1] != b"$%d" % len(lines[at]):
         return None
-    # A script says before its keys how many it has.
+    # In a script command, the number of keys precedes the keys. It may be 0.
     return None if at > 4 and lines[at - 2] == b"0" else lines[at]
 
 

@@ -1,12 +1,14 @@
-"""The port for clients of Redis Cluster: its address at each node, and the present maps.
+"""The Redis Cluster port: discovers each node's address for it, and caches the current slot maps.
 
-A node with such a port asks each other node for its address when their link comes up. The address is no part
-of the member table: nodes of earlier versions would drop it there, and their tables would never agree.
+A node with such a port asks each other node for its address (CLUSTER_PORT) when their link comes up. The
+address is not part of the gossiped member table: nodes of earlier versions would drop it there, and the
+tables would never converge.
 
-A map has only addresses that lead the client to the right node. So a node tells a loopback address only to
-nodes of its own machine, and an address that two nodes have is left out. Other nodes serve those slots.
+A slot map (``slot_map.py``) contains only addresses that lead the client to the right node. So a node reveals
+a loopback address only to nodes on its own machine, and an address that two nodes share is left out. Other
+nodes serve their slots.
 
-A node that stops withdraws its address before it closes the port.
+A node that shuts down withdraws its address before it closes the port.
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ def machine_of(peer: Address) -> str:
 
 
 class ClusterPort:
-    """Knows the masters of the cluster, and makes a map once for each change.
+    """Tracks the Redis Cluster addresses of all nodes, and builds each slot map once per change.
 
     Attributes:
         address: The address at which clients reach this node; None without such a port. A wildcard host is
@@ -121,13 +123,19 @@ class ClusterPort:
         properties, rule = known.properties, routes.choice.rule(known)
         targets, ranks = rule.targets, np.array(rule.ranks)
         partition = (properties.partition or 0) if properties.together else None
-        exact = self._exact.buckets.get(bucket)
-        order = None if exact is None else exact.owner_order
-        place = rule._replace(leader=None), host, partition, b"" if exact is None else exact.order_id
-        found = self._maps.get(place)
-        if found is None:
+        strong_bucket = self._exact.buckets.get(bucket)
+        order = None if strong_bucket is None else strong_bucket.owner_order
+        cache_key = (
+            rule._replace(leader=None),
+            host,
+            partition,
+            b"" if strong_bucket is None else strong_bucket.order_id,
+        )
+        slot_map = self._maps.get(cache_key)
+        if slot_map is None:
             masters = {
-                node: Master(node, self.id_of(node), one) for node, one in self._addresses_for(host).items()
+                node: Master(node, self.id_of(node), address)
+                for node, address in self._addresses_for(host).items()
             }
             if rule.has_home:
                 order = np.take_along_axis(
@@ -139,28 +147,28 @@ class ClusterPort:
                 masters = {node: master for node, master in masters.items() if node in here}
             if len(self._maps) >= _MAPS_MAX:
                 self._maps.clear()
-            found = SlotMap(view, targets, me, masters, routes.choice.passed_over, partition, order)
-            self._maps[place] = found
-        return found
+            slot_map = SlotMap(view, targets, me, masters, routes.choice.passed_over, partition, order)
+            self._maps[cache_key] = slot_map
+        return slot_map
 
     def _addresses_for(self, host: str) -> dict[NodeId, Address]:
         """The addresses for a client that has reached this node at ``host``."""
         assert self.address is not None, "only clients of the port ask for a map"
         me = self._batches.node
-        found = {
-            node: Address(host, one.port) if one.is_everywhere else one
-            for node, one in (self._others | {me: self.address}).items()
+        addresses = {
+            node: Address(host, address.port) if address.is_everywhere else address
+            for node, address in (self._others | {me: self.address}).items()
         }
-        counts = Counter(found.values())
-        is_near = found[me].is_loopback or Address(host, 0).is_loopback
+        counts = Counter(addresses.values())
+        is_near = addresses[me].is_loopback or Address(host, 0).is_loopback
         return {
-            node: one
-            for node, one in found.items()
-            if node == me or (counts[one] == 1 and (is_near or not one.is_loopback))
+            node: address
+            for node, address in addresses.items()
+            if node == me or (counts[address] == 1 and (is_near or not address.is_loopback))
         }
 
     def look(self) -> None:
-        """Drop the maps if the view or the degraded nodes have changed."""
+        """Drop the cached maps if the view or the set of demoted nodes has changed."""
         routes = self._batches.routes
         degraded = routes.choice.passed_over, (routes.site or routes).choice.passed_over
         if routes.view is not self._view or degraded != self._degraded:
@@ -208,11 +216,15 @@ class ClusterPort:
         if request.is_withdrawn:
             self._withdrawn.add(node)
             self._forget(node)
-        is_apart = len({request.machine, self._machine} - {""}) > 1
-        return b"" if self._is_withdrawn or (self.is_local and is_apart) else str(self.address or "").encode()
+        is_other_machine = len({request.machine, self._machine} - {""}) > 1
+        return (
+            b""
+            if self._is_withdrawn or (self.is_local and is_other_machine)
+            else str(self.address or "").encode()
+        )
 
     async def withdraw(self) -> None:
-        """Leave the maps of all other nodes. A node that hangs is not waited for long."""
+        """Remove this node from the maps of all other nodes. Waits only briefly for a node that hangs."""
         self._is_withdrawn = True
         if self._endpoint is not None:
             await self._endpoint.ask_all(
@@ -245,7 +257,7 @@ class ClusterPort:
         return _PortRequest(self._machine) if node in self._linked_ms else None
 
     def _on_address(self, node: NodeId, request: _PortRequest, outcome: bytes | Exception) -> None:
-        # A node without a port for this one's clients answers no address.
+        # A node replies with an empty address if it has no port that this node's clients can reach.
         if isinstance(outcome, bytes) and node not in self._withdrawn:
             with suppress(InvalidRequest):
                 self._others[node] = Address.parse(outcome.decode("latin-1"))

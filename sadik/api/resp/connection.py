@@ -1,22 +1,26 @@
-"""One Redis client's connection: order of replies, limits on unread input and unsent output, closing.
+"""One Redis client's connection: reply order, limits on unread input and unsent output, and closing.
 
-One request is in flight at a time, a run of fast-path commands or a pipeline of others; later input runs
-after its answer. So replies leave in the order of requests, and each request sees the effects of earlier
-ones. Input that comes meanwhile stays in the client buffer, and beyond a limit in the socket.
+``server.py`` creates the connections, and ``batcher.py`` runs their input. A *tick* is the server's timer,
+once per second.
 
-A client that does not read its replies gets no more of them, but its input is still read: many clients send a
-whole pipeline before they read the first reply. The client is cut off once so much input waits, or so many
-replies, and it still reads nothing.
+Ordering: only one request is in flight at a time, either a run of fast-path commands or a pipeline of other
+commands. Later input runs after its reply. So replies leave in request order, and each request sees the
+effects of earlier ones. Input that arrives meanwhile stays in the client buffer, and beyond a limit in the
+socket.
 
-A client may close its side and still read the replies, as ``nc`` does, or exit without reading them. Its
-complete commands run in both cases, so a connection can outlive its transport. But in a cluster, a client
-that closes while the node is frozen or after a long wait has *given up*. It may have retried at another node,
-so its remaining input is dropped (``node/coordinator/waking.py``).
+Backpressure: while a client does not read its replies, none of its input runs. The input is still read,
+because many clients send a whole pipeline before they read the first reply. The client is disconnected (*cut
+off*) if too much input or output accumulates and it still reads nothing.
 
-After a protocol error a connection *lingers*: the server closes its own side behind the error, and drops
-further input until the next tick. Closing at once, with input unread, would make the operating system reset
-the connection. A client that is sending a value that is too long has more time: it would see a broken pipe
-before it looks for the error, take it for a fault of the network and send the value again.
+Half-close: a client may close its side and still read the replies, as ``nc`` does, or exit without reading
+them. Its complete commands run in both cases, so a connection can outlive its transport. But in a cluster, a
+client that closes while the node is paused, or after a long wait, has *given up*. It may have retried at
+another node, so its remaining input is dropped (``node/coordinator/waking.py``).
+
+Protocol errors: after one, a connection *lingers*. The server sends the error, half-closes, and drops further
+input until the next tick. Closing at once with unread input would make the operating system reset the
+connection. A client that is sending an oversized value gets more time: it would otherwise see a broken pipe
+before it reads the error, take it for a network fault, and send the value again.
 """
 
 from __future__ import annotations
@@ -53,7 +57,7 @@ _TOO_LONG = ("Protocol error: invalid bulk length", "Protocol error: too big req
 _BACKLOG_BYTES = 64 * 1024
 """Input that may wait for a later turn while more is read."""
 _HELD_BYTES = 8 << 20
-"""Input that is read after a pause in search of its end. Socket buffers hold less."""
+"""How much input is read after a pause, to see if the client has closed. Socket buffers hold less."""
 
 
 class ConnectionOwner(Protocol):
@@ -84,9 +88,9 @@ class RespConnection(asyncio.BaseProtocol):
     """The asyncio protocol of one Redis client's connection.
 
     Attributes:
-        uses_batch: Fast-path commands go through the shared batch; False in MULTI, after WATCH, before AUTH,
-            without the right to read the bucket, with replies switched off, for subscribers with RESP2, and
-            if reads are tracked, monitored or have events.
+        uses_batch: Fast-path commands go through the shared batch. False in MULTI, after WATCH, before AUTH,
+            without read permission on the bucket, with replies switched off, for RESP2 subscribers, and if
+            reads are tracked, monitored or cause keyspace events.
         rests: The client has hit a rate limit, so its input is paused for a moment.
         is_metered: There is a limit on the requests that its user may make in its bucket.
         pending: Commands taken from the input that could not run yet; they run before newer input.
@@ -99,14 +103,14 @@ class RespConnection(asyncio.BaseProtocol):
             input has run.
         eof_ns: The time at which the client has closed its side, or 0.
         waited_ns: The time between its last input and that close, as far as it is known.
-        queued_bytes: The input that has last waited for admission.
+        queued_bytes: The size of the input that was last admitted from the admission queue.
         input_ns, input_bytes: The time of the latest input that had to wait, and all bytes received by then.
         backlogged: Input beyond the limit waits to run, so no more is read.
         blocked: The client does not read its replies, so none of its input runs.
-        buffer: The input, its parser, and a direct way to the socket. The event loop calls its ``receive``.
-            Its flag ``is_fast`` lets a turn take fast-path commands from it directly. It *waits* while a
-            request is in flight, and *needs attention* after anything meanwhile that the connection has to
-            look at, such as input.
+        buffer: The input, its parser, and direct access to the socket. The event loop calls its ``receive``.
+            Its flag ``is_fast`` lets a turn take fast-path commands from it directly. ``waiting`` is set
+            while a request is in flight. ``needs_attention`` is set if something happens meanwhile that the
+            connection must handle after the reply, such as new input.
         received, unsent: Bytes of input and of unsent replies at the last tick. The connection is idle if
             they stay the same.
     """
@@ -241,7 +245,10 @@ class RespConnection(asyncio.BaseProtocol):
         self.apply_session()
 
     def apply_session(self) -> None:
-        """Update the client buffer after a change of log-in, rights, protocol, bucket, MULTI or replies."""
+        """Update the client buffer after the session has changed.
+
+        This covers log-in, permissions, protocol, bucket, MULTI and the reply mode.
+        """
         session = self.session
         level = session.user.level(session.bucket)
         allowance = session.allowance = self.server.allowance_of(session)
@@ -302,7 +309,7 @@ class RespConnection(asyncio.BaseProtocol):
             self.resume()
 
     def resume(self) -> None:
-        """Go on with the waiting input, after the request in flight is answered."""
+        """Continue with the waiting input, after the request in flight has been answered."""
         self.buffer.waiting = False
         if self.held is not None:
             held, self.held = self.held, None
@@ -333,7 +340,7 @@ class RespConnection(asyncio.BaseProtocol):
             self.server.budget.note(self)
 
     def push(self, message: bytes) -> None:
-        """Send a published message, behind the confirmations that have not left yet."""
+        """Send a published message, after any subscription confirmations that are still unsent."""
         if self.held is None:
             self.send(message)
         elif len(self.held) > self.server.limits.output_bytes_max:
@@ -352,7 +359,7 @@ class RespConnection(asyncio.BaseProtocol):
 
     async def until_unblocked(self) -> None:
         """Wait until the client reads its replies, or is gone. ``on_tick`` cuts off one that never does."""
-        # The transport tells in its next turn whether it is blocked.
+        # The transport reports only in the next event loop iteration whether it is blocked.
         await asyncio.sleep(0)
         if self.blocked and not self.lost:
             self.taken = asyncio.get_running_loop().create_future()
@@ -360,7 +367,7 @@ class RespConnection(asyncio.BaseProtocol):
 
     async def _until_taken(self) -> None:
         """Wait until the client has read most of the output. Cut it off after the timeout."""
-        # The transport tells in its next turn whether it is blocked.
+        # The transport reports only in the next event loop iteration whether it is blocked.
         await asyncio.sleep(0)
         try:
             if self.blocked:
@@ -411,7 +418,7 @@ class RespConnection(asyncio.BaseProtocol):
         self.close_after_replies()
 
     def read_ahead(self) -> None:
-        """Keep reading while the input is held after a pause, because its end may follow."""
+        """Keep reading while input is held after a pause, to find out whether the client has closed."""
         if self.closing or self.blocked:
             return
         if self.buffer.buffered() > _HELD_BYTES:
@@ -486,7 +493,7 @@ class RespConnection(asyncio.BaseProtocol):
             self.close_after_replies()
 
     def linger_tick(self) -> None:
-        """Close after a tick without input, or after the longest lingering."""
+        """Close the connection after a tick without input, or when the lingering time is up."""
         self.linger_ticks -= 1
         if not self.buffer.dropped or self.linger_ticks <= 0:
             self.close_after_replies()
@@ -536,7 +543,8 @@ class RespConnection(asyncio.BaseProtocol):
 
     def end_backlog(self) -> None:
         """Resume reading, because all complete commands have run."""
-        # A close may have waited in the socket, so the time of the last input says nothing about it.
+        # A close may have been waiting in the socket, so the time of the last input does not tell how long
+        # the client waited before it.
         self.backlogged, self.input_bytes = False, 0
         self.update_buffer()
         self._update_reading()

@@ -55,7 +55,7 @@ def settings(config: NodeConfig) -> dict[str, str]:
 
 
 def sections(
-    facts: ServerFacts,
+    server_info: ServerFacts,
     instruments: RespInstruments,
     node: FullNode,
     clients: int,
@@ -74,7 +74,7 @@ def sections(
     """
     status = node.about.status()
     since_reset = instruments.since_reset
-    uptime_s = max(0, (clock.wall_ms() - facts.started_ms) // 1000)
+    uptime_s = max(0, (clock.wall_ms() - server_info.started_ms) // 1000)
     used = resident_bytes()
     keyspace: dict[str, str | int] = {}
     for database in range(NUMBERED_BUCKETS):
@@ -84,7 +84,7 @@ def sections(
             # Keys of this node alone: INFO must answer when other nodes do not. DBSIZE counts the cluster's.
             expires = min(keys, node.about.expiring(bucket))
             keyspace[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl=0"
-    # INFO changes this field on the port for clients of Redis Cluster.
+    # INFO overrides this field on the Redis Cluster port.
     cluster: dict[str, str | int] = {"cluster_enabled": 0}
     cluster |= {name: _info_value(status[name]) for name in _CLUSTER if name in status}
     memory, memory_max = machine_bytes(), status.get("memory_max_bytes", 0)
@@ -99,8 +99,8 @@ def sections(
             "os": f"{os.uname().sysname} {os.uname().release} {os.uname().machine}",
             "arch_bits": 64,
             "process_id": os.getpid(),
-            "run_id": facts.run_id,
-            "tcp_port": facts.resp_port,
+            "run_id": server_info.run_id,
+            "tcp_port": server_info.resp_port,
             "server_time_usec": clock.wall_ms() * 1000,
             "uptime_in_seconds": uptime_s,
             "uptime_in_days": uptime_s // 86400,
@@ -152,19 +152,19 @@ def sections(
         },
         "Commandstats": {
             f"cmdstat_{name}": (
-                f"calls={one.calls},usec={one.microseconds},"
-                f"usec_per_call={one.microseconds / max(one.calls, 1):.2f},"
-                f"rejected_calls={one.rejected},failed_calls={one.failed}"
+                f"calls={stats.calls},usec={stats.microseconds},"
+                f"usec_per_call={stats.microseconds / max(stats.calls, 1):.2f},"
+                f"rejected_calls={stats.rejected},failed_calls={stats.failed}"
             )
-            for name, one in instruments.figures.items()
+            for name, stats in instruments.figures.items()
         },
         "Errorstats": error_counts(instruments, with_invented=False),
         "Latencystats": {
             f"latency_percentiles_usec_{name}": ",".join(
-                f"p{share:g}={one.percentile(share / 100):.3f}" for share in (50, 99, 99.9)
+                f"p{share:g}={stats.percentile(share / 100):.3f}" for share in (50, 99, 99.9)
             )
-            for name, one in instruments.figures.items()
-            if one.calls
+            for name, stats in instruments.figures.items()
+            if stats.calls
         },
         "Cluster": cluster,
         "Keyspace": keyspace,
@@ -188,7 +188,7 @@ def memory_of(node: FullNode, name: bytes) -> dict[str, str | int]:
         "maxmemory_policy": bucket_settings(bucket.properties)["maxmemory-policy"],
     }
     if limit := bucket.properties.bytes_max:
-        # Alert rules divide the two, so both describe the whole bucket.
+        # Alert rules divide ``used_memory`` by ``maxmemory``, so both must describe the whole bucket.
         view, properties = node.batches.view, bucket.properties
         part = (
             1 if properties.together else (view.targets(properties.n).primaries == view.me).any(axis=1).mean()

@@ -1,7 +1,7 @@
-"""Lets work wait until the node has run the input that clients have sent so far.
+"""Delays work until the node has run all input that its clients have sent so far.
 
-Such input may still be in a socket, or may wait for a turn (``batch_window.py``). Messages of other nodes
-wait for neither, so they can overtake it.
+Such input may still be in a socket, or may be waiting for a turn (``batch_window.py``). Messages from other
+nodes wait for neither, so without the barrier they could overtake it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Work = Callable[[], object]
 
 
 class InputBarrier:
-    """Runs work in its order, three iterations of the event loop later.
+    """Runs callbacks in the order in which they were added, three event loop iterations later.
 
     Args:
         hurry: Makes a waiting turn begin in the next iteration.

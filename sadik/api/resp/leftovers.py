@@ -1,8 +1,11 @@
-"""Completes the fast-path commands that a batch has failed, or has left to the handlers.
+"""Completes the fast-path commands that failed in a batch, or that the batch left to the handlers.
 
-A kernel does only the usual case of a command. It leaves an operation undone if its key has another type, if
-its record cannot be read, or if the batch has read too much already. The later operations on that address are
-not done either. So the handlers can run these parts of the commands afterwards, in their order.
+A kernel handles only the common case of a command. It leaves an operation undone if its key has another type,
+if its record cannot be read, or if the batch has already read too much. Later operations on the same digest
+are left undone too, so that the handlers can run them afterwards in their original order.
+
+A command is split into *parts*, normally one per key or element. ``batcher.py`` and ``bulk.py`` run the
+unfinished parts in the executor, and ``Leftovers.answers`` combines the replies of all parts.
 """
 
 from __future__ import annotations
@@ -40,29 +43,33 @@ class Leftovers:
         self._resp3 = resp3
         self._now_ms = now_ms
         self._unwritten: set[bytes] = set()
-        # The name of each command, and the replies of its parts. Those that a handler gives are NOT_RUN.
+        # The name of each command, and the replies of its parts. NOT_RUN stands for a handler's reply.
         self._commands: list[tuple[bytes, list[Reply]]] = []
-        # The numbers of the parts whose write is stored already, so that their handlers cannot refuse it.
+        # The indexes in ``parts`` whose write is already stored. If their handler fails, the client must be
+        # told that the outcome is unknown, not that the write was refused.
         self._written: set[int] = set()
         end = first + len(batch.status[first:stop].rstrip(UNDONE))
-        for start, behind, words in resp.commands_of(batch, first, stop):
+        for start, after, words in resp.commands_of(batch, first, stop):
             if start >= end:
                 self.rest.append(words)
             else:
-                self._commands.append((words[0].lower(), list(self._replies(range(start, behind)))))
+                self._commands.append((words[0].lower(), list(self._replies(range(start, after)))))
 
     def answers(self, replies: Sequence[Reply]) -> list[tuple[str, Reply]]:
         """The name and the reply of each command, given the replies to ``parts``."""
-        given = (
+        handler_replies = (
             doubted(reply) if number in self._written and _is_unanswered(reply) else reply
             for number, reply in enumerate(replies)
         )
         answers: list[tuple[str, Reply]] = []
-        for name, found in self._commands:
-            command, parts = table.COMMANDS[name], [next(given) if one is NOT_RUN else one for one in found]
+        for name, batch_replies in self._commands:
+            command, parts = (
+                table.COMMANDS[name],
+                [next(handler_replies) if reply is NOT_RUN else reply for reply in batch_replies],
+            )
             if failed := failures_in(parts):
-                whole = len(failed) == len(parts) or "write" not in command.flags
-                answers.append((command.name, refusal_of_parts(failed, whole=whole)))
+                is_whole = len(failed) == len(parts) or "write" not in command.flags
+                answers.append((command.name, refusal_of_parts(failed, whole=is_whole)))
             elif len(parts) == 1 or command.combine is None:
                 answers.append((command.name, parts[0]))
             else:
@@ -70,7 +77,7 @@ class Leftovers:
         return answers
 
     def _replies(self, command: range) -> Iterator[Reply]:
-        """The replies of the parts of a command. Elements that follow each other share a handler."""
+        """Yield the replies of a command's parts. Consecutive undone elements share one handler call."""
         is_on_elements = self._batch.kinds[command.start] == columns.KEY
         if is_on_elements and (error := self._error(command)):
             yield error
@@ -89,14 +96,16 @@ class Leftovers:
                     yield NOT_RUN
 
     def _steps(self, command: range) -> Iterator[range]:
-        """The operations for each key or element. Those of the first element begin with the KEY."""
+        """Yield the operations of each key or element. Those of the first element begin with the KEY."""
         kinds = self._batch.kinds[command.start : command.stop]
         leading = len(kinds) - len(kinds.lstrip(bytes((columns.KEY, columns.MAKE))))
         # A read follows each increment. A LOOK may precede other writes.
         has_look = kinds[leading] == columns.LOOK and kinds[-1] != columns.LOOK
-        each = 2 if has_look or kinds[leading] == columns.ADD else 1
-        for stop in range(command.start + leading + each, command.stop + 1, each):
-            yield range(command.start if stop - each == command.start + leading else stop - each, stop)
+        step_size = 2 if has_look or kinds[leading] == columns.ADD else 1
+        for stop in range(command.start + leading + step_size, command.stop + 1, step_size):
+            yield range(
+                command.start if stop - step_size == command.start + leading else stop - step_size, stop
+            )
 
     def _is_done(self, step: range) -> bool:
         """True if the batch has answered a step. A read must not be answered before an earlier write."""
@@ -135,7 +144,7 @@ class Leftovers:
         batch = self._batch
         (_, _, words), *others = resp.commands_of(batch, operations.start, operations.stop)
         if any(batch.kinds[i] == columns.ADD and batch.status[i] == columns.OK for i in operations):
-            # The increment is done, and only its sum is missing.
+            # The increment is applied, and only the new total is missing. Adding 0 reads it.
             words[-1] = b"0"
         if self._has_written(operations):
             self._written.add(len(self.parts))

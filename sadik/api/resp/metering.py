@@ -1,7 +1,7 @@
-"""Checks commands of clients against the limits of their users and buckets (``features/access/quotas.py``).
+"""Charges client commands to the quotas of their users and buckets (``features/access/quotas.py``).
 
-A command is one request for each key, or element of a collection, that it names. Those that only concern the
-connection or the cluster, such as PING, AUTH and INFO, count nothing.
+A command counts as one request for each key or collection element that it names. Commands that concern only
+the connection or the cluster, such as PING, AUTH and INFO, are free.
 """
 
 from __future__ import annotations
@@ -42,7 +42,9 @@ class MeteredConnection(Recipient, Protocol):
     def rest(self, seconds: float) -> None: ...
 
 
-def pull(connection: MeteredConnection, batch: columns.Batch, room: int, instruments: RespInstruments) -> int:
+def pull(
+    connection: MeteredConnection, batch: columns.Batch, operations_max: int, instruments: RespInstruments
+) -> int:
     """Put the fast-path commands of a rate-limited client into the batch, as many as its limit allows.
 
     If the limit allows none, all waiting commands are refused at once.
@@ -57,12 +59,12 @@ def pull(connection: MeteredConnection, batch: columns.Batch, room: int, instrum
     if allowed := allowance.room():
         first = batch.count
         try:
-            return buffer.pull(batch, buffer.prefix, min(room, allowed))
+            return buffer.pull(batch, buffer.prefix, min(operations_max, allowed))
         finally:
             allowance.charge(requests_in(batch, first))
     refused = columns.Batch(_SCRATCH_OPERATIONS, batch.bytes_max)
     try:
-        result = buffer.pull(refused, buffer.prefix, room)
+        result = buffer.pull(refused, buffer.prefix, operations_max)
         if refused.count and result == resp.NEED_INPUT:
             pause_throttled(connection)
         return result
@@ -81,7 +83,7 @@ def pause_throttled(connection: MeteredConnection) -> None:
 
 
 def requests_in(batch: columns.Batch, first: int) -> int:
-    """The number of requests in the operations from ``first`` on. Neighbours on one name count once."""
+    """Count the requests among the operations from ``first`` on. Adjacent ones on one key count once."""
     if first == batch.count:
         return 0
     starts = np.frombuffer(batch.name_starts, np.int64, batch.count)[first:]
@@ -103,7 +105,7 @@ def take_together(quotas: Quotas, session: Session, commands: Iterable[list[byte
         QuotaReached, TooManyRequests: None may run.
     """
     bucket = session.bucket
-    asked: dict[Allowance, tuple[int, bool]] = {}
+    costs: dict[Allowance, tuple[int, bool]] = {}
     for words in commands:
         command = find(table.COMMANDS, words)
         if command is None:
@@ -114,9 +116,9 @@ def take_together(quotas: Quotas, session: Session, commands: Iterable[list[byte
         elif command.name == "sadik.use":
             bucket = words[1]
         elif command.right.level and (allowance := quotas.allowance(session.user.name, bucket)) is not None:
-            count, grows = asked.get(allowance, (0, False))
-            asked[allowance] = count + command.requests(words), grows or command.grows
-    for allowance, (count, grows) in asked.items():
+            count, grows = costs.get(allowance, (0, False))
+            costs[allowance] = count + command.requests(words), grows or command.grows
+    for allowance, (count, grows) in costs.items():
         allowance.check(count, grows=grows)
-    for allowance, (count, _) in asked.items():
+    for allowance, (count, _) in costs.items():
         allowance.charge(count)

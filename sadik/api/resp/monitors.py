@@ -1,10 +1,12 @@
-"""MONITOR: brings the commands of all nodes to the connections that watch them.
+"""MONITOR: streams the commands of all nodes to the monitoring connections.
 
-A node tells the others which buckets its monitors watch. The clients of these buckets leave the batch, and
-all of their commands go through the executor. The reason: a batch does not keep a command's words, and would
-show INCR as INCRBY. The client's own node makes the lines, and sends those of a turn together.
+Each node announces to the others which buckets its monitors watch (MONITOR). The clients of these buckets
+then bypass the fast path, and all of their commands go through the executor, because a batch does not keep a
+command's words and would show INCR as INCRBY. The node that a client is connected to formats the lines, and
+sends those of one turn together (MONITORED).
 
-While nobody monitors, the executor has no tap, and no request meets this code.
+While there is no monitor, the executor has no *tap* (callback for each pipeline), and requests never reach
+this code.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ class MonitorLines(Packed, frozen=True):
 class _Monitor(NamedTuple):
     scope: Scope
     is_local: bool
-    """Whether the monitor sees only this node, as a client of Redis Cluster expects."""
+    """Whether the monitor sees only this node, as a Redis Cluster client expects."""
 
 
 class Monitors:
@@ -110,11 +112,11 @@ class Monitors:
             self._update()
 
     def _update(self) -> None:
-        """Bring the other nodes, the tap and the connections in step with the monitors."""
-        self._wanted = {one.scope for one in self._monitors.values() if not one.is_local}
+        """After the monitors have changed, update the other nodes, the executor's tap and the connections."""
+        self._wanted = {monitor.scope for monitor in self._monitors.values() if not monitor.is_local}
         if self._telling is not None:
             self._telling.refresh()
-        watched = {one.scope for one in self._monitors.values()}.union(*self._remote_scopes.values())
+        watched = {monitor.scope for monitor in self._monitors.values()}.union(*self._remote_scopes.values())
         if watched == self._watched:
             return
         if not self._watched:
@@ -235,12 +237,16 @@ class Monitors:
 def _lines_of(job: Job, head: bytes, script_head: bytes, scope: Scope) -> Iterator[bytes]:
     """The lines of a command. As in Redis, EXEC follows its commands, and a script precedes its calls."""
     scripts = calls_by_script(job.calls)
-    for one in (*(one for one in job.inner or () if one.reply is not NOT_RUN), job):
-        if one.command is not None and "admin" not in one.command.flags and one.command.name != "monitor":
-            words = one.first_arguments or one.arguments
-            if scope is not None and one.command.name == "copy" and b"DB" in map(option_word, words[3:]):
+    for executed in (*(one for one in job.inner or () if one.reply is not NOT_RUN), job):
+        if (
+            executed.command is not None
+            and "admin" not in executed.command.flags
+            and executed.command.name != "monitor"
+        ):
+            words = executed.first_arguments or executed.arguments
+            if scope is not None and executed.command.name == "copy" and b"DB" in map(option_word, words[3:]):
                 # The destination is a name in another bucket.
                 words = [*words[:2], REDACTED, *words[3:]]
             yield head + quoted(words)
-            if one.command.is_script:
+            if executed.command.is_script:
                 yield from (script_head + call for call in next(scripts, ()))

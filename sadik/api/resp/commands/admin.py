@@ -1,4 +1,4 @@
-"""Server commands: INFO, TIME, and others of Redis' administration that clients send."""
+"""Server commands: INFO, TIME, and other Redis administration commands that clients send."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ _ON_DEMAND: Final = frozenset({b"COMMANDSTATS", b"LATENCYSTATS"})
 def info(call: Call) -> Reply:
     """INFO [section ...]: ``default`` stands for most sections, ``all`` and ``everything`` for each."""
     wanted = {option_word(argument) for argument in call.arguments[1:]} or {b"DEFAULT"}
-    found = server_of(call).information()
-    found["Memory"] |= memory_of(server_of(call).node, call.session.bucket)
+    fields = server_of(call).information()
+    fields["Memory"] |= memory_of(server_of(call).node, call.session.bucket)
     if call.session.user.may(Right.READ_ALL):
-        found["Errorstats"] = error_counts(server_of(call).instruments, with_invented=True)
+        fields["Errorstats"] = error_counts(server_of(call).instruments, with_invented=True)
     if call.session.cluster is not None:
         port = call.session.local_address.rpartition(":")[2]
-        found["Server"] |= {"redis_mode": "cluster", "tcp_port": port}
-        found["Cluster"]["cluster_enabled"] = 1
-    names = {name.upper().encode(): name for name in found}
+        fields["Server"] |= {"redis_mode": "cluster", "tcp_port": port}
+        fields["Cluster"]["cluster_enabled"] = 1
+    names = {name.upper().encode(): name for name in fields}
     if wanted & {b"ALL", b"EVERYTHING"}:
         wanted = set(names)
     elif b"DEFAULT" in wanted:
         wanted |= names.keys() - _ON_DEMAND
     sections = [
-        f"# {name}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in found[name].items())
+        f"# {name}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in fields[name].items())
         for word, name in names.items()
         if word in wanted
     ]
@@ -65,9 +65,9 @@ def time(call: Call) -> Reply:
 
 
 def wait(call: Call) -> Reply:
-    """WAIT replicas timeout: 0 at once.
+    """WAIT replicas timeout: always returns 0 immediately.
 
-    Every write has waited for its W replicas, and its reply says whether they have it.
+    Every write has already waited for its W replicas, and its own reply says whether they stored it.
     """
     parse_integer(call.arguments[1])
     timeout = parse_integer(call.arguments[2], "ERR timeout is not an integer or out of range")
@@ -94,7 +94,7 @@ def memory_usage(call: Call) -> Reply:
     if not record.exists:
         return None
     if record.kind:
-        # A collection counts with its bytes when it is in memory as a whole.
+        # A collection is reported with the size that it has when it is completely in memory.
         members = call.members(record.kind)
         return None if members is None else members.bytes_whole()
     return len(record.name) + len(record.stored) + _RECORD_BYTES

@@ -1,4 +1,4 @@
-"""SADIK.BUCKET: the properties of a connection's bucket, as the JSON of HTTP."""
+"""SADIK.BUCKET: gets and sets the properties of a connection's bucket, in the JSON of the HTTP API."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def get(call: Call) -> Reply:
 
 
 async def set_(call: Call) -> Reply:
-    """SADIK.BUCKET SET changes: all properties after the change. Those that are left out stay as they are."""
+    """SADIK.BUCKET SET changes: sets the given properties only, and replies with all properties."""
     session, node, document = call.session, server_of(call).node, call.arguments[2]
     if len(document) > _DOCUMENT_BYTES_MAX:
         raise LimitReached(f"properties take at most {_DOCUMENT_BYTES_MAX} bytes")
     changes = decode_changes(document)
-    given = {"bucket": session.bucket.decode("latin-1"), **changes}
-    with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: given):
+    arguments = {"bucket": session.bucket.decode("latin-1"), **changes}
+    with audited(session.user.name, session.address, "SADIK.BUCKET SET", lambda: arguments):
         await node.bucket_changes.change(session.bucket, changes)
     return get(call)
 

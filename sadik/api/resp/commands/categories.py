@@ -1,4 +1,4 @@
-"""Redis' categories of commands, which ACL CAT and COMMAND tell."""
+"""Redis' command categories, as reported by ACL CAT and COMMAND."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ _EXTRA_CATEGORIES: Final = {
 def categories(command: Command) -> list[str]:
     """The categories of a command, each with an ``@``. A pure container is only ``@fast`` or ``@slow``."""
     flags = command.flags
-    found = {"fast" if "fast" in flags else "slow"}
+    names = {"fast" if "fast" in flags else "slow"}
     if command.handler is not None or not command.subcommands:
-        found.update(_EXTRA_CATEGORIES.get(command.name, ()))
+        names.update(_EXTRA_CATEGORIES.get(command.name, ()))
         group = _GROUP_OVERRIDES.get(command.name.partition("|")[0], _CATEGORY_BY_GROUP.get(command.group))
         if group is not None:
-            found.add(group)
+            names.add(group)
         if command.group != "scripting":
-            found |= {name for flag, name in _CATEGORY_BY_FLAG if flag in flags}
-        if "admin" in found:
-            found.add("dangerous")
-    return [f"@{name}" for name in CATEGORIES if name in found]
+            names |= {name for flag, name in _CATEGORY_BY_FLAG if flag in flags}
+        if "admin" in names:
+            names.add("dangerous")
+    return [f"@{name}" for name in CATEGORIES if name in names]

@@ -1,7 +1,7 @@
-"""CLIENT: names of connections, the list of all, and closing them.
+"""CLIENT: naming, listing and closing connections.
 
-LIST, KILL and UNBLOCK are about all nodes, because a client takes the cluster for one server. A client
-of Redis Cluster asks each master by itself.
+LIST, KILL and UNBLOCK cover all nodes, because an ordinary client treats the cluster as one server. On the
+Redis Cluster port they cover only this node, because such a client asks each master itself.
 """
 
 from __future__ import annotations
@@ -164,9 +164,9 @@ async def kill(call: Call) -> Reply:
     replies = await server.ask(others, b"CLIENT", b"KILL", *([b"ADDR"] * is_short), *arguments)
     counts = {node: reply for node, reply in replies.items() if isinstance(reply, int)}
     count = len(victims) + sum(counts.values())
-    if silent := [node for node in others if node not in counts]:
+    if unresponsive := [node for node in others if node not in counts]:
         raise Unavailable(
-            f"node {silent[0]} has not answered, and {count} connection(s) of other nodes are closed",
+            f"node {unresponsive[0]} has not answered, and {count} connection(s) of other nodes are closed",
             maybe_applied=True,
         )
     if is_short and not count:
@@ -228,8 +228,10 @@ async def unblock(call: Call) -> Reply:
     replies = await server_of(call).ask(others, *call.arguments)
     if 1 in replies.values():
         return 1
-    if silent := [node for node in others if replies.get(node) != 0]:
-        raise Unavailable(f"node {silent[0]} has not said whether it has the connection", maybe_applied=True)
+    if unresponsive := [node for node in others if replies.get(node) != 0]:
+        raise Unavailable(
+            f"node {unresponsive[0]} has not said whether it has the connection", maybe_applied=True
+        )
     return 0
 
 

@@ -1,4 +1,4 @@
-"""CLUSTER, READONLY, READWRITE and ASKING. They run only on the port for clients of Redis Cluster."""
+"""CLUSTER, READONLY, READWRITE and ASKING. They are available only on the Redis Cluster port."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _PAGE_KEYS: Final = 2000
 
 
 def _cluster_connection(call: Call) -> ClusterPortSide:
-    side = cluster_of(call.session)
-    assert side is not None, "admission refuses the command on other connections"
-    return side
+    connection = cluster_of(call.session)
+    assert connection is not None, "admission refuses the command on other connections"
+    return connection
 
 
 def show_map(name: str, call: Call) -> Reply:
@@ -111,15 +111,17 @@ async def _keys_in(call: Call, slot: int, enough: int | None = None) -> list[byt
         raise CommandError(
             f"ERR bucket '{as_text(bucket)}' lacks the property slots, so the keys of a slot are on all nodes"
         )
-    only = None if properties.together else np.arange(len(slot_map.owners)) == slot_map.partition_of(slot)
-    found: list[bytes] = []
+    partition_mask = (
+        None if properties.together else np.arange(len(slot_map.owners)) == slot_map.partition_of(slot)
+    )
+    keys: list[bytes] = []
     cursor = 0
     while True:
-        page = await node.listing.page(bucket, cursor, _PAGE_KEYS, only)
-        found += [key for key in page.keys if digest.key_slot(key) == slot]
+        page = await node.listing.page(bucket, cursor, _PAGE_KEYS, partition_mask)
+        keys += [key for key in page.keys if digest.key_slot(key) == slot]
         cursor = page.cursor
-        if not cursor or (enough is not None and len(found) >= enough):
-            return found
+        if not cursor or (enough is not None and len(keys) >= enough):
+            return keys
 
 
 def accept(call: Call) -> Reply:

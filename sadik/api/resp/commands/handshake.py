@@ -50,7 +50,7 @@ def quit_(call: Call) -> Reply:
 
 
 def reset(call: Call) -> Reply:
-    """RESET: the connection gets its first state back, apart from the library's name."""
+    """RESET: restores the connection's initial state, except for the library name."""
     session = call.session
     server_of(call).tracking.stop(session)
     transactions.leave(session)
@@ -88,9 +88,9 @@ async def auth(call: Call) -> Reply:
     return OK
 
 
-async def _authenticate(call: Call, given: bytes, password: bytes) -> None:
+async def _authenticate(call: Call, login_name: bytes, password: bytes) -> None:
     # No user name contains a tilde, and URLs need not escape it.
-    name, names_bucket, bucket = given.partition(b"~")
+    name, names_bucket, bucket = login_name.partition(b"~")
     if names_bucket:
         # Reading the properties checks the name, and creates nothing.
         server_of(call).node.buckets.properties(bucket)

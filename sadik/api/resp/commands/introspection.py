@@ -1,7 +1,7 @@
-"""COMMAND: the command table for clients, above all the positions of keys.
+"""COMMAND: describes the command table to clients, above all the positions of keys.
 
-Redis keeps access categories and key specifications beside its rows. Here most of them follow from the rows:
-``categories.py`` and ``key_specifications.py``.
+Redis stores ACL categories and key specifications in its command table. Sadik derives most of them from the
+table's rows, in ``categories.py`` and ``key_specifications.py``.
 """
 
 from __future__ import annotations
@@ -104,19 +104,19 @@ def info(commands: Commands, call: Call) -> Reply:
     names = call.arguments[2:]
     if not names:
         return all_rows(commands, call)
-    room, rows = ReplyRoom(call.server.limits.output_bytes_max), dict[str, Encoded]()
-    found: list[Reply] = []
+    reply_limit, rows = ReplyRoom(call.server.limits.output_bytes_max), dict[str, Encoded]()
+    replies: list[Reply] = []
     for name in names:
         command = _find_by_name(commands, name)
         if command is None:
-            found.append(None)
+            replies.append(None)
             continue
         if command.name in rows:
-            room.take(len(rows[command.name].value))
+            reply_limit.take(len(rows[command.name].value))
         else:
             rows[command.name] = Encoded(encode(_row(command), call.session.protocol))
-        found.append(rows[command.name])
-    return found
+        replies.append(rows[command.name])
+    return replies
 
 
 def docs(commands: Commands, call: Call) -> Reply:
@@ -155,10 +155,10 @@ def _keys_of_argument(commands: Commands, call: Call) -> list[tuple[bytes, tuple
         raise CommandError("ERR The command has no key arguments")
     if not command.arity_fits(len(arguments)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    found = used_keys(command, arguments)
-    if found is None:
+    keys = used_keys(command, arguments)
+    if keys is None:
         raise CommandError("ERR Invalid arguments specified for command")
-    return list(found)
+    return list(keys)
 
 
 def _row(command: Command) -> Reply:
@@ -179,25 +179,28 @@ def _row(command: Command) -> Reply:
 
 
 def _key_specifications(command: Command) -> list[Reply]:
-    found: list[Reply] = []
-    for one in specifications(command):
-        if one.counted:
+    replies: list[Reply] = []
+    for specification in specifications(command):
+        if specification.counted:
             kind, keys = "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}
         else:
             # Redis gives the last key relative to the first one, or from the end of the arguments.
-            last = one.last - one.first if one.last > 0 else one.last
-            kind, keys = "range", {"lastkey": last, "keystep": one.step, "limit": 0}
-        begin: Reply = {"type": "index", "spec": {"index": one.first}}
-        if one.keyword:
-            begin = {"type": "keyword", "spec": {"keyword": one.keyword, "startfrom": one.first}}
-        found.append(
+            last = specification.last - specification.first if specification.last > 0 else specification.last
+            kind, keys = "range", {"lastkey": last, "keystep": specification.step, "limit": 0}
+        begin: Reply = {"type": "index", "spec": {"index": specification.first}}
+        if specification.keyword:
+            begin = {
+                "type": "keyword",
+                "spec": {"keyword": specification.keyword, "startfrom": specification.first},
+            }
+        replies.append(
             {
-                "flags": Unordered([Status(word) for word in one.use]),
+                "flags": Unordered([Status(word) for word in specification.use]),
                 "begin_search": begin,
                 "find_keys": {"type": kind, "spec": keys},
             }
         )
-    return found
+    return replies
 
 
 def _documentation(command: Command) -> Reply:
@@ -207,8 +210,8 @@ def _documentation(command: Command) -> Reply:
         "group": command.group,
         "complexity": complexity(command.name),
     }
-    if found := arguments(command.name):
-        fields["arguments"] = [*map(_argument, found)]
+    if syntax := arguments(command.name):
+        fields["arguments"] = [*map(_argument, syntax)]
     if command.subcommands:
         fields["subcommands"] = {row.name: _documentation(row) for row in command.subcommands}
     return fields

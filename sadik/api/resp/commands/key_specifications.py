@@ -1,7 +1,7 @@
-"""The positions of a command's keys, and the use of each key. COMMAND tells them to clients.
+"""Redis key specifications, as COMMAND reports them: where a command's keys are, and how it uses them.
 
-Keys with one use are a *specification*: a command with a destination and sources has two. ``OW`` overwrites a
-key, ``RM`` removes it, ``RW`` changes what is there, and ``RO`` only reads.
+A *specification* covers the keys that are used in the same way, so a command with a destination and sources
+has two. ``OW`` overwrites a key, ``RM`` removes it, ``RW`` modifies its value, and ``RO`` only reads.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _USES: Final = {
 }
 """How some commands use their keys. For all other commands the use follows from their flags."""
 _CHANNELS: Final = {"spublish": (1, 1, 1), "ssubscribe": (1, -1, 1), "sunsubscribe": (1, -1, 1)}
-"""The positions of sharded channels, which clients of Redis Cluster route like keys."""
+"""The positions of sharded channels, which Redis Cluster clients route like keys."""
 
 
 class KeySpecification(NamedTuple):
@@ -78,8 +78,8 @@ class KeySpecification(NamedTuple):
             last = self.last if self.last >= 0 else len(arguments) + self.last
             return range(self.first, last + 1, self.step) if self.first <= last < len(arguments) else None
         count = int(arguments[self.first]) if is_integer(arguments[self.first]) else -1
-        found = range(self.first + 1, self.first + 1 + count)
-        return found if 1 <= count < len(arguments) - self.first else None
+        positions = range(self.first + 1, self.first + 1 + count)
+        return positions if 1 <= count < len(arguments) - self.first else None
 
 
 def routed_range(command: Command) -> tuple[int, int, int]:
@@ -91,20 +91,20 @@ def specifications(command: Command) -> list[KeySpecification]:
     """All keys of a command, in the order of Redis."""
     uses = _USES.get(command.name, (_READ if "readonly" in command.flags else _CHANGE,))
     first, last, step = routed_range(command)
-    found = []
+    result = []
     if first and len(uses) == 1:
-        found = [KeySpecification(uses[0], first, last, step)]
+        result = [KeySpecification(uses[0], first, last, step)]
     elif first:
-        found = [KeySpecification(uses[0], first, first)]
+        result = [KeySpecification(uses[0], first, first)]
         if not command.count_at:
-            found.append(KeySpecification(uses[1], first + 1, last))
+            result.append(KeySpecification(uses[1], first + 1, last))
     if command.count_at:
-        found.append(KeySpecification(uses[-1], command.count_at, counted=True))
+        result.append(KeySpecification(uses[-1], command.count_at, counted=True))
     if command.group == "geo" and command.destination is not None:
-        found += [
+        result += [
             KeySpecification(_OVERWRITE, -command.arity, keyword=word) for word in ("STORE", "STOREDIST")
         ]
-    return found
+    return result
 
 
 def used_keys(command: Command, arguments: Sequence[bytes]) -> Iterator[tuple[bytes, tuple[str, ...]]] | None:
@@ -116,13 +116,16 @@ def used_keys(command: Command, arguments: Sequence[bytes]) -> Iterator[tuple[by
     if command.destination is not None:
         stored = command.destination(arguments)
         return iter([(arguments[1], _READ), *([] if stored is None else [(stored, _OVERWRITE)])])
-    places = [(one, one.positions(arguments)) for one in specifications(command)]
-    if any(found is None for _, found in places) and command.group != "scripting":
+    located = [(spec, spec.positions(arguments)) for spec in specifications(command)]
+    if any(positions is None for _, positions in located) and command.group != "scripting":
         return None
     return (
-        (arguments[at], _use_by_options(command.name, arguments) if "variable_flags" in one.use else one.use)
-        for one, found in places
-        for at in found or ()
+        (
+            arguments[at],
+            _use_by_options(command.name, arguments) if "variable_flags" in spec.use else spec.use,
+        )
+        for spec, positions in located
+        for at in positions or ()
     )
 
 

@@ -1,4 +1,4 @@
-"""PUBLISH, SUBSCRIBE and their like; ``api/resp/pubsub.py`` has the subscriptions."""
+"""The Pub/Sub commands, such as PUBLISH and SUBSCRIBE. ``api/resp/pubsub.py`` holds the subscriptions."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def _values(replies: dict[NodeId, Reply]) -> list[Any]:
 async def _ask_others(call: Call, *command: bytes) -> dict[NodeId, Reply]:
     """Replies of the other nodes that have subscribers. Empty if the command has come from a node.
 
-    Also empty for a client of Redis Cluster, because such a client asks each node and adds up the replies.
+    Also empty for a Redis Cluster client, because it asks each node itself and adds up the replies.
     """
     nodes, session = server_of(call).pubsub.listening, call.session
     is_local = session.from_node or session.cluster is not None

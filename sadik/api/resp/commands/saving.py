@@ -1,6 +1,6 @@
-"""SAVE, BGSAVE and LASTSAVE. There is no snapshot: to save is to sync the logs of all nodes that are up.
+"""SAVE, BGSAVE and LASTSAVE. There is no snapshot: saving syncs the logs of all live nodes to disk.
 
-A client of Redis Cluster asks each node by itself.
+On the Redis Cluster port only this node syncs, because such a client asks each node itself.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""SENTINEL: the questions by which clients of Redis Sentinel find a node.
+"""SENTINEL: the commands with which Redis Sentinel clients discover a node.
 
-A master has no replicas. Clients check ROLE or INFO at a replica, and every node calls itself a master there.
+``api/resp/sentinel.py`` chooses the master. It is reported without replicas, because clients verify a replica
+with ROLE or INFO, and every node reports itself as a master there.
 """
 
 from __future__ import annotations
@@ -40,9 +41,9 @@ def _name_of(call: Call) -> str:
 
 def _instance(call: Call, name: str, node: str, address: str, flags: str) -> dict[str, str]:
     """The fields that masters and Sentinels have in common. Sentinel gives all values as strings."""
-    place = address_for(call.session, address)
+    endpoint = address_for(call.session, address)
     run_id = server_of(call).sentinel.id_of(node)
-    return {"name": name, "ip": place.host, "port": str(place.port), "runid": run_id, "flags": flags}
+    return {"name": name, "ip": endpoint.host, "port": str(endpoint.port), "runid": run_id, "flags": flags}
 
 
 def _master_fields(call: Call, sentinel: Sentinel, name: str) -> dict[str, str] | None:
@@ -103,12 +104,16 @@ async def sentinels(call: Call) -> Reply:
         if node != me
     }
     if call.session.user is PORT_USER:
-        return [one | {"port": str(port)} for node, one in others.items() if (port := sentinel.port_of(node))]
+        return [
+            fields | {"port": str(port)}
+            for node, fields in others.items()
+            if (port := sentinel.port_of(node))
+        ]
     return list(others.values())
 
 
 async def check_quorum(call: Call) -> Reply:
-    """SENTINEL CKQUORUM name: OK if clients could go on after the loss of the master."""
+    """SENTINEL CKQUORUM name: OK if clients could continue after the loss of the master."""
     name = _name_of(call)
     sentinel = await _consulted(call)
     usable, needed = len(sentinel.candidates(name)), sentinel.nodes_needed()

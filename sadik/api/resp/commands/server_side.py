@@ -1,4 +1,4 @@
-"""The parts of the RESP server that commands of sessions and of the node use."""
+"""The interfaces through which connection and server commands access the RESP server."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class ServerSide(Services, Protocol):
 
 
 class ClusterPortSide(Protocol):
-    """A connection on the port for clients of Redis Cluster. ``ClusterConnection`` explains the members."""
+    """A connection on the Redis Cluster port. ``ClusterConnection`` documents the members."""
 
     port: ClusterPort
 
@@ -78,5 +78,5 @@ def other_members(call: Call) -> list[NodeId]:
 
 
 def cluster_of(session: Session) -> ClusterPortSide | None:
-    """The connection of a client of Redis Cluster; None for any other client."""
+    """The session's connection if it is on the Redis Cluster port; otherwise None."""
     return cast("ClusterPortSide | None", session.cluster)

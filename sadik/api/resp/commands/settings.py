@@ -1,12 +1,15 @@
-"""CONFIG: settings by Redis' names.
+"""CONFIG: gets and sets settings under their Redis names.
 
-There are three kinds. *Live* ones can be set, and act from then on. *Fixed* ones show options of the node,
-which hold while it runs, so CONFIG SET refuses another value. *Inert* ones have no counterpart here: clients
-and tools set them all the same, so CONFIG SET keeps them. It checks them as Redis does, and the log and INFO
-tell that they change nothing.
+There are three kinds of settings:
+
+* *Live* settings can be set, and take effect immediately.
+* *Fixed* settings show options of the node that cannot change while it runs. CONFIG SET refuses a different
+  value.
+* *Inert* settings have no counterpart in Sadik. Clients and tools set them anyway, so CONFIG SET validates
+  them as Redis does and stores them. The log and INFO report that they have no effect.
 
 Two live settings are properties of the connection's bucket: ``maxmemory`` and ``maxmemory-policy``.
-``notify-keyspace-events`` holds for the whole cluster.
+``notify-keyspace-events`` applies to the whole cluster.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class RedisSetting(NamedTuple):
 
     Attributes:
         parse: Turns a given value into the text of CONFIG GET. Raises ValueError with Redis' reason.
-        apply: Makes the value act; None for an inert setting, and for one of the bucket or the cluster.
+        apply: Puts the value into effect; None for inert, bucket and cluster-wide settings.
     """
 
     default: str
@@ -90,10 +93,10 @@ def _within(low: int, high: int, number: int) -> str:
 
 
 def _memory(low: int, given: str) -> str:
-    found = _MEMORY.fullmatch(given or "0")
-    if found is None:
+    match = _MEMORY.fullmatch(given or "0")
+    if match is None:
         raise ValueError("argument must be a memory value")
-    return _within(low, INT64_MAX, int(found[1]) * _UNITS[found[2].lower()])
+    return _within(low, INT64_MAX, int(match[1]) * _UNITS[match[2].lower()])
 
 
 def _memory_or_share(given: str) -> str:
@@ -216,7 +219,11 @@ DEFAULTS: Final = {name: setting.default for name, setting in SETTABLE.items()}
 
 def without_effect(settings: dict[str, str]) -> list[str]:
     """The settings without effect that CONFIG SET has changed."""
-    return [name for name, one in SETTABLE.items() if one.apply is None and settings[name] != one.default]
+    return [
+        name
+        for name, setting in SETTABLE.items()
+        if setting.apply is None and settings[name] != setting.default
+    ]
 
 
 def bucket_settings(properties: BucketProperties) -> dict[str, str]:
@@ -263,10 +270,10 @@ async def set_(call: Call) -> Reply:
         if len(given) > VALUE_BYTES_MAX:
             raise _set_error(argument, f"longer than {VALUE_BYTES_MAX} bytes")
         changes[name] = value
-    told: dict[str, object] = {**changes}
+    audit_arguments: dict[str, object] = {**changes}
     if for_bucket := {name: changes.pop(name) for name in _BUCKET_SETTINGS if name in changes}:
-        told["bucket"] = call.session.bucket.decode("latin-1")
-    with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: told):
+        audit_arguments["bucket"] = call.session.bucket.decode("latin-1")
+    with audited(call.session.user.name, call.session.address, "CONFIG SET", lambda: audit_arguments):
         if for_bucket:
             await _change_bucket(call, for_bucket)
         if events.SETTING in changes:

@@ -1,7 +1,7 @@
 """The syntax of each command's arguments. COMMAND DOCS gives it to clients, which show it as hints.
 
-Words in lower case stand for values, others are sent as they are. ``[a]`` may be left out, ``a | b`` is one
-of both, and ``{a b}`` belongs together. ``...`` behind any of them: it may be repeated.
+Lower-case words stand for values, and other words are sent literally. ``[a]`` is optional, ``a | b`` is a
+choice, and ``{a b}`` is a group. ``...`` after any of these means that it may be repeated.
 """
 
 from __future__ import annotations
@@ -456,13 +456,13 @@ def complexity(name: str) -> str:
 def arguments(name: str) -> tuple[Argument, ...]:
     """The arguments of a command."""
     words = _WORDS.findall(SYNTAX.get(name, ""))
-    found = _choice(words)
+    parsed = _choice(words)
     assert not words, f"{name}: {words} are left"
-    return found
+    return parsed
 
 
 def _choice(words: list[str]) -> tuple[Argument, ...]:
-    """Arguments up to the end of the words or of a bracket: a ``oneof`` where there are alternatives."""
+    """Parse arguments up to the end or a closing bracket. Alternatives become a ``oneof``."""
     branches = [_sequence(words)]
     while words and words[0] == "|":
         words.pop(0)
@@ -474,24 +474,24 @@ def _choice(words: list[str]) -> tuple[Argument, ...]:
 
 
 def _sequence(words: list[str]) -> tuple[Argument, ...]:
-    found: list[Argument] = []
+    parsed: list[Argument] = []
     while words and words[0] not in ("]", "}", "|"):
         word = words.pop(0)
         if word in ("[", "{"):
-            one = _as_block(_choice(words))
+            argument = _as_block(_choice(words))
             words.pop(0)
-            one = one._replace(optional=one.optional or word == "[")
+            argument = argument._replace(optional=argument.optional or word == "[")
         elif word.upper() == word:
-            one = Argument(word.lower(), "pure-token", word)
+            argument = Argument(word.lower(), "pure-token", word)
             if words and (words[0] == "{" or words[0].islower()):
-                one = _next(words)._replace(token=word)
+                argument = _next(words)._replace(token=word)
         else:
-            one = Argument(word, _kind(word))
+            argument = Argument(word, _kind(word))
         if words and words[0] == "...":
             words.pop(0)
-            one = one._replace(multiple=True)
-        found.append(one)
-    return tuple(found)
+            argument = argument._replace(multiple=True)
+        parsed.append(argument)
+    return tuple(parsed)
 
 
 def _next(words: list[str]) -> Argument:
@@ -499,9 +499,9 @@ def _next(words: list[str]) -> Argument:
     word = words.pop(0)
     if word != "{":
         return Argument(word, _kind(word))
-    found = _as_block(_choice(words))
+    group = _as_block(_choice(words))
     words.pop(0)
-    return found
+    return group
 
 
 def _as_block(arguments: tuple[Argument, ...]) -> Argument:

@@ -31,7 +31,7 @@ def slowlog_get(call: Call) -> Reply:
         if count < -1:
             raise CommandError(refusal)
     entries = call.server.instruments.slow_log.entries
-    found: Reply = [
+    reply: Reply = [
         [
             entry.id,
             entry.at_s,
@@ -43,8 +43,8 @@ def slowlog_get(call: Call) -> Reply:
         for entry in islice(entries, len(entries) if count == -1 else min(count, len(entries)))
     ]
     # Entries share the name of their client, and the reply has a copy for each.
-    ReplyRoom(call.server.limits.output_bytes_max).check(size_of(found))
-    return found
+    ReplyRoom(call.server.limits.output_bytes_max).check(size_of(reply))
+    return reply
 
 
 def slowlog_length(call: Call) -> Reply:
@@ -61,16 +61,16 @@ def slowlog_reset(call: Call) -> Reply:
 def latency_histogram(call: Call) -> Reply:
     """LATENCY HISTOGRAM [command ...]. A container stands for all its subcommands that have run."""
     names = [argument.decode("latin-1").lower() for argument in call.arguments[2:]]
-    found = {
-        name: figures
-        for name, figures in call.server.instruments.figures.items()
-        if figures.calls and (not names or name in names or name.partition("|")[0] in names)
+    selected = {
+        name: statistics
+        for name, statistics in call.server.instruments.figures.items()
+        if statistics.calls and (not names or name in names or name.partition("|")[0] in names)
     }
-    return {name: _histogram(figures) for name, figures in found.items()}
+    return {name: _histogram(statistics) for name, statistics in selected.items()}
 
 
-def _histogram(figures: CommandFigures) -> Reply:
-    return {"calls": figures.calls, "histogram_usec": dict(figures.histogram())}
+def _histogram(statistics: CommandFigures) -> Reply:
+    return {"calls": statistics.calls, "histogram_usec": dict(statistics.histogram())}
 
 
 def no_events(call: Call) -> Reply:

@@ -49,11 +49,11 @@ async def tracking(call: Call) -> Reply:
     if switch == b"OFF":
         table.stop(call.session)
     elif switch == b"ON":
-        known = _tracker_of(call)
+        current = _tracker_of(call)
         if prefixes and b"BCAST" not in words:
             raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
-        if (mode := _mode_of(words, known)) == "bcast":
-            prefixes = _merged_prefixes([] if known is None else known.prefixes, prefixes)
+        if (mode := _mode_of(words, current)) == "bcast":
+            prefixes = _merged_prefixes([] if current is None else current.prefixes, prefixes)
         await table.start(call.session, mode, prefixes, target, noloop=b"NOLOOP" in words)
     else:
         raise CommandError(SYNTAX_ERROR)
@@ -64,21 +64,21 @@ async def _find_redirect(call: Call, client: int) -> RedirectTarget:
     """The connection for REDIRECT. Only an operator may send messages to the connections of other users."""
     user = call.session.user
     request = RedirectRequest(client, "" if user.may(Right.OPERATE, call.session.bucket) else user.name)
-    found = await server_of(call).tracking.redirects.find(request, server_of(call).node.members.linked())
-    if found is None:
+    target = await server_of(call).tracking.redirects.find(request, server_of(call).node.members.linked())
+    if target is None:
         raise CommandError("ERR The client ID you want redirect to does not exist")
-    return found
+    return target
 
 
-def _mode_of(words: set[bytes], known: Tracker | None) -> str:
+def _mode_of(words: set[bytes], current: Tracker | None) -> str:
     modes = {word.decode().lower() for word in words} - {"noloop"}
-    if known is not None and (known.mode == "bcast") != ("bcast" in modes):
+    if current is not None and (current.mode == "bcast") != ("bcast" in modes):
         raise CommandError(f"ERR You can't switch BCAST mode on/off {_OFF_FIRST}")
     if len(modes) > 1 and "bcast" in modes:
         raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
     if len(modes) > 1:
         raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
-    if known is not None and {known.mode, *modes} == {"optin", "optout"}:
+    if current is not None and {current.mode, *modes} == {"optin", "optout"}:
         raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_OFF_FIRST}")
     return "".join(modes)
 
@@ -94,10 +94,10 @@ def _merged_prefixes(known: list[bytes], given: list[bytes]) -> list[bytes]:
     prefixes = sorted(known + given)
     for pair in pairwise(prefixes):
         if pair[1].startswith(pair[0]):
-            one, other = sorted(pair, key=(given + known).index)
+            prefix, other = sorted(pair, key=(given + known).index)
             kind = "an existing" if other in known else "another provided"
             raise CommandError(
-                f"ERR Prefix '{as_text(one)}' overlaps with {kind} prefix '{as_text(other)}'. "
+                f"ERR Prefix '{as_text(prefix)}' overlaps with {kind} prefix '{as_text(other)}'. "
                 "Prefixes for a single client must not overlap."
             )
     return prefixes
@@ -142,8 +142,8 @@ def tracking_info(call: Call) -> Reply:
         "noloop": tracker.noloop,
         "broken_redirect": tracker.is_broken,
     }
-    shown = Unordered([flag for flag, is_set in flags.items() if is_set])
-    return {"flags": shown, "redirect": redirect_of(tracker), "prefixes": tracker.prefixes}
+    set_flags = Unordered([flag for flag, is_set in flags.items() if is_set])
+    return {"flags": set_flags, "redirect": redirect_of(tracker), "prefixes": tracker.prefixes}
 
 
 _ROW: Final = (("noscript", "loading", "stale"), 0, 0, 0, "connection")

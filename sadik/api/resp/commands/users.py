@@ -1,7 +1,7 @@
-"""ACL: who the users are, and what they may do. ``sadik user`` changes them.
+"""ACL: lists the users and their permissions. Users are changed with ``sadik user``.
 
-Redis' rules are about commands and keys, those of Sadik about buckets. ACL LIST gives them in parentheses, as
-Redis gives further rules of a user.
+Redis' ACL rules cover commands and keys, whereas Sadik's cover buckets. ACL LIST shows them in parentheses,
+like Redis' ACL selectors.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 SCAN walks the digests in order, so its cursor needs no state on the node and survives restarts. DBSIZE may
 count expired keys until their space is reclaimed.
 
-A client of Redis Cluster sends SCAN, KEYS and DBSIZE to each node, and joins the replies. So on its port a
-node answers for its own slots.
+A Redis Cluster client sends SCAN, KEYS and DBSIZE to each node, and combines the replies. So on the Redis
+Cluster port a node answers only for its own slots.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ async def keys(call: Call) -> Reply:
             # A conversion has given the keys another order.
             parts, count, cursor = [b""], 0, 0
             continue
-        found = [resp.bulk(key) for key in page.keys if matches(key)]
-        count += len(found)
+        matching = [resp.bulk(key) for key in page.keys if matches(key)]
+        count += len(matching)
         if len(parts[-1]) < _PART_BYTES:
-            found.insert(0, parts.pop())
-        parts.append(b"".join(found))
+            matching.insert(0, parts.pop())
+        parts.append(b"".join(matching))
         cursor = page.cursor
         if cursor == 0:
             break
@@ -83,14 +83,14 @@ async def scan(call: Call) -> Reply:
     matches = matcher(pattern)
     count, only = min(count, SCAN_COUNT_MAX), _own_partitions(call.session)
     page = await server_of(call).node.listing.page(call.session.bucket, cursor, count, only)
-    found = [key for key in page.keys if matches(key)]
-    if kind and found:
+    matching = [key for key in page.keys if matches(key)]
+    if kind and matching:
         types = await call.server.executor.run_jobs(
-            uncounted(call.session), [job_of(call.session, TYPE, [b"TYPE", key]) for key in found]
+            uncounted(call.session), [job_of(call.session, TYPE, [b"TYPE", key]) for key in matching]
         )
         names = [unwrapped(raise_if_error(reply)) for reply in types]
-        found = [key for key, name in zip(found, names, strict=True) if name == kind.lower()]
-    return [b"%d" % page.cursor, found]
+        matching = [key for key, name in zip(matching, names, strict=True) if name == kind.lower()]
+    return [b"%d" % page.cursor, matching]
 
 
 def _own_partitions(session: Session) -> Partitions | None:
@@ -105,7 +105,7 @@ async def random_key(call: Call) -> Reply:
 
 
 async def database_size(call: Call) -> Reply:
-    """DBSIZE. Keys are not counted by slot, so a client of Redis Cluster gets the node's share of all."""
+    """DBSIZE. Keys are not counted by slot, so a Redis Cluster client gets this node's share of the total."""
     count, cluster = await server_of(call).node.keyspace.count(call.session.bucket), cluster_of(call.session)
     return count if cluster is None else cluster.slot_map().share_of(count)
 
@@ -128,8 +128,8 @@ async def flush_all(call: Call) -> Reply:
 
 async def _flush(call: Call, name: str, buckets: list[bytes]) -> None:
     session = call.session
-    given: dict[str, object] = {"buckets": [bucket.decode("latin-1") for bucket in buckets]}
-    with audited(session.user.name, session.address, name, lambda: given):
+    arguments: dict[str, object] = {"buckets": [bucket.decode("latin-1") for bucket in buckets]}
+    with audited(session.user.name, session.address, name, lambda: arguments):
         await server_of(call).node.bucket_changes.flush(buckets)
 
 
