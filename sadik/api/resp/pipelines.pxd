@@ -45,10 +45,13 @@ cdef class Pipelines:
     cdef Py_ssize_t _reply_bytes_max
     cdef Batches _batches
 
-    @cython.locals(pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session, count=Py_ssize_t, together=Py_ssize_t, most=Py_ssize_t)
+    @cython.locals(
+        pipeline=Pipeline, client=PipelineClient, round_=PipelineRound, pipelines=list, session=Session,
+        count=Py_ssize_t, flush_count=Py_ssize_t, commands_each=Py_ssize_t
+    )
     cpdef run(self, list commands, BatchWindow window, int64_t arrived_ns, bint loading)
-    @cython.locals(fast=Py_ssize_t, job=Job, command=Command, first=Command)
-    cdef _fill(self, Pipeline pipeline, connection, ClientBuffer buffer, Py_ssize_t most)
+    @cython.locals(fast_count=Py_ssize_t, job=Job, command=Command, first=Command)
+    cdef _fill(self, Pipeline pipeline, connection, ClientBuffer buffer, Py_ssize_t commands_max)
     @cython.locals(job=Job, at=Py_ssize_t, parts=list, is_on=bint, session=Session, now_ns=int64_t)
     cdef bytes _encoded(self, Pipeline pipeline, PipelineClient client)
     cdef bint _is_long(self, Pipeline pipeline, bytes data) except -1

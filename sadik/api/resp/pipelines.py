@@ -1,7 +1,8 @@
-"""Hands the commands of connections to the executor, and sends their replies.
+"""The slow path of the Redis interface: passes commands to the executor, and sends their replies.
 
-A connection gives all commands at the head of its input that may be under way together. A long series of
-fast-path commands ends the pipeline, because a batch does these faster.
+``batcher.py`` calls ``Pipelines.run`` once per round with the commands that are not on the fast path. A
+*pipeline* consists of all commands at the head of one connection's input that may be in flight together. A
+long series of fast-path commands ends the pipeline, because a batch runs those faster.
 
 This module is compiled (``pipelines.pxd``).
 """
@@ -34,7 +35,7 @@ _COMMANDS_MAX: Final = 2048
 _SINGLE_NODE_COMMANDS_MAX: Final = 512
 """The most commands in one transaction of a single node.
 
-More would save no messages, and their objects would not fit into the processor's cache.
+More would save no messages, and their objects would not fit into the CPU cache.
 """
 _FAST_PATH: Final = frozenset(resp.FAST_PATH)
 _FAST_PATH_MAX: Final = 8
@@ -49,7 +50,7 @@ class PipelineRound:
     """The pipelines of one round of a turn.
 
     Attributes:
-        in_flight: The round has ended, so the connections without an answer wait.
+        in_flight: The round has ended, so the connections that are still unanswered must wait.
         is_awaited: The next turn waits for the answers.
         buffers: The buffers of the clients that the next turn waits for.
         unanswered: The number of these clients that have no answer yet.
@@ -104,10 +105,10 @@ class Pipelines:
     def run(
         self, commands: Sequence[ReceivedCommand], window: BatchWindow, arrived_ns: int, loading: bool
     ) -> None:
-        """Run a command of each connection, with those behind it that may be under way together."""
+        """Run one pipeline per connection: its given command, and the following ones that may join it."""
         round_, pipelines = PipelineRound(window, arrived_ns), []
-        most, now_ms = _COMMANDS_MAX // len(commands), wall_ms(self._clock)
-        count, together = 0, _COMMANDS_MAX if self._batches.has_others else _SINGLE_NODE_COMMANDS_MAX
+        commands_each, now_ms = _COMMANDS_MAX // len(commands), wall_ms(self._clock)
+        count, flush_count = 0, _COMMANDS_MAX if self._batches.has_others else _SINGLE_NODE_COMMANDS_MAX
         for connection, arguments in commands:
             session = connection.session
             session.last_command_ms = now_ms
@@ -122,7 +123,7 @@ class Pipelines:
                 if client.subscribes:
                     self._fill_subscriptions(pipeline, connection, client.buffer)
                 else:
-                    self._fill(pipeline, connection, client.buffer, most)
+                    self._fill(pipeline, connection, client.buffer, commands_each)
             if client.buffer.arguments and not client.buffer.buffered():
                 # The parser keeps its last command until the next pull, however long the client is idle.
                 _next_command(connection, client.buffer)
@@ -141,7 +142,7 @@ class Pipelines:
             pipelines.append(pipeline)
             self._executor.enqueue(pipeline)
             count += len(pipeline.jobs)
-            if count >= together:
+            if count >= flush_count:
                 self._executor.flush()
                 pipelines, count = _unanswered(pipelines), 0
         self._executor.flush()
@@ -160,13 +161,13 @@ class Pipelines:
             window.on_sent(round_)
 
     def _fill(
-        self, pipeline: Pipeline, connection: RespConnection, buffer: resp.ClientBuffer, most: int
+        self, pipeline: Pipeline, connection: RespConnection, buffer: resp.ClientBuffer, commands_max: int
     ) -> None:
         """Add the connection's next commands to a pipeline that has its first one."""
-        fast, pending = 0, connection.pending
+        fast_count, pending = 0, connection.pending
         job = pipeline.jobs[0]
         first = job.command
-        while not pipeline.is_closed and len(pipeline.jobs) < most and fast < _FAST_PATH_MAX:
+        while not pipeline.is_closed and len(pipeline.jobs) < commands_max and fast_count < _FAST_PATH_MAX:
             if pending:
                 arguments: list[bytes] | None = pending.popleft()
             else:
@@ -179,7 +180,7 @@ class Pipelines:
             job = pipeline.jobs[-1]
             command = job.command
             is_fast = command is not None and command is not first and command.name in _FAST_PATH
-            fast = fast + 1 if is_fast and connection.uses_batch else 0
+            fast_count = fast_count + 1 if is_fast and connection.uses_batch else 0
 
     def _fill_subscriptions(
         self, pipeline: Pipeline, connection: RespConnection, buffer: resp.ClientBuffer
@@ -202,7 +203,7 @@ class Pipelines:
     def run_parts(
         self, session: Session, commands: Sequence[list[bytes]], done: Callable[[list[Reply]], None]
     ) -> None:
-        """Run parts of one connection's fast-path commands, and hand over their replies."""
+        """Run the unfinished parts of one connection's fast-path commands. ``done`` gets the replies."""
         pipeline = Pipeline(session, ReplyBudget(self._reply_bytes_max, None), partial(_hand_over, done), 0)
         pipeline.is_part, pipeline.is_admitted, pipeline.begun_ns = True, True, monotonic_ns(self._clock)
         for words in commands:
@@ -212,7 +213,7 @@ class Pipelines:
     # Replies.
 
     def _encoded(self, pipeline: Pipeline, client: PipelineClient) -> bytes:
-        """The replies that have not left yet, up to the first command without one."""
+        """Encode the unsent replies, up to the first command that has no reply yet."""
         session, parts = pipeline.session, []
         protocol, is_on = session.protocol, session.reply_mode == "on"
         for at in range(client.sent, pipeline.at):
@@ -239,7 +240,7 @@ class Pipelines:
         return pipeline.jobs[pipeline.at - 1].inner is None
 
     def _hold_back(self, pipeline: Pipeline) -> None:
-        """Send the replies so far, and go on with the other commands once the client has taken them."""
+        """Send the replies so far, and run the remaining commands once the client has read them."""
         client = pipeline.owner
         data = self._encoded(pipeline, client)
         for job in pipeline.jobs[: pipeline.at]:
@@ -260,7 +261,8 @@ class Pipelines:
 
     def _answer(self, pipeline: Pipeline) -> None:
         if self._publishers and pipeline.session.id in self._publishers:
-            # A subscription that follows the reply must not get the message.
+            # Delay the reply until the client's published messages are delivered. A subscription that is made
+            # after the reply must not receive them.
             self._pubsub.after_input(partial(self._done, pipeline))
             return
         client = pipeline.owner
@@ -278,7 +280,7 @@ class Pipelines:
         if self._is_long(pipeline, data):
             self._executor.spawn(self._send_long(pipeline, client, data))
             return
-        # The replies of a turn's further rounds can share a packet with these.
+        # The replies of the turn's later rounds can share a TCP packet with these.
         has_more = not client.round.in_flight and client.buffer.buffered() > 0
         sent = client.buffer.send(data, has_more) if data else 0
         self._bytes_out.value += sent
@@ -296,7 +298,7 @@ class Pipelines:
         self._end(pipeline, client)
 
     def _run_later_subscriptions(self, client: PipelineClient) -> None:
-        """Run the changes of subscriptions that have come while a connection waits for a confirmation."""
+        """Run the subscription changes that arrived while a connection waited for a confirmation."""
         connection = client.connection
         if connection.closing or connection.blocked or connection.session.reply_mode != "on":
             return

@@ -25,7 +25,7 @@ _PAUSE_S: Final = 0.25
 
 
 class ProcessSubscriptions:
-    """Tells the other processes of this one's subscriptions, and keeps theirs.
+    """Sends this process's subscription changes to the node's other processes, and stores theirs.
 
     Args:
         send: Sends changes to a process, and calls back with None or an error.
@@ -37,7 +37,7 @@ class ProcessSubscriptions:
         self._send = send
         self._unsent: dict[NodeId, dict[Subscription, str]] = {}
         self._calling: set[NodeId] = set()
-        # By process, an event that is set once it has the changes so far.
+        # By process, an event that is set once the call with the latest change has ended.
         self._told: dict[NodeId, asyncio.Event] = {}
         self._next: dict[NodeId, asyncio.Event] = {}
         self._theirs: dict[NodeId, dict[Subscription, str]] = {}
@@ -50,26 +50,27 @@ class ProcessSubscriptions:
             self._queue(process, subscription, user)
 
     def remove_process(self, process: NodeId) -> None:
-        self.take(process, [(one, "") for one in self._theirs.get(process, ())])
+        self.take(process, [(subscription, "") for subscription in self._theirs.get(process, ())])
         self._unsent.pop(process, None)
         self._next.pop(process, None)
-        if told := self._told.pop(process, None):
-            told.set()
+        if synced := self._told.pop(process, None):
+            synced.set()
 
     # This process's subscriptions.
 
     def tell(self, subscription: Subscription, user: str) -> None:
+        """Queue a subscription change for all other processes. An empty ``user`` ends the subscription."""
         for process in self._unsent:
             self._queue(process, subscription, user)
 
     @property
     def is_told(self) -> bool:
-        return all(one.is_set() for one in self._told.values())
+        return all(synced.is_set() for synced in self._told.values())
 
     async def until_told(self, timeout_s: float) -> None:
         """Wait until all processes have the changes so far."""
-        for told in list(self._told.values()):
-            await woken(told, timeout_s)
+        for synced in list(self._told.values()):
+            await woken(synced, timeout_s)
 
     def _queue(self, process: NodeId, subscription: Subscription, user: str) -> None:
         self._unsent[process][subscription] = user
@@ -83,12 +84,14 @@ class ProcessSubscriptions:
         if not (unsent := self._unsent.get(process)):
             self._calling.discard(process)
             return
-        changes = tuple([(one, unsent.pop(one)) for one in list(islice(unsent, _CHANGES_MAX))])
-        told = None if unsent else self._next.pop(process, None)
+        changes = tuple(
+            [(subscription, unsent.pop(subscription)) for subscription in list(islice(unsent, _CHANGES_MAX))]
+        )
+        synced = None if unsent else self._next.pop(process, None)
 
         def done(error: Exception | None) -> None:
-            if told is not None:
-                told.set()
+            if synced is not None:
+                synced.set()
             for subscription, user in changes if error else ():
                 unsent.setdefault(subscription, user)
             asyncio.get_running_loop().call_later(_PAUSE_S * bool(error), partial(self._flush, process))
@@ -98,14 +101,15 @@ class ProcessSubscriptions:
     # The subscriptions of the others.
 
     def take(self, process: NodeId, changes: Iterable[Change]) -> None:
-        theirs = self._theirs.setdefault(process, {})
+        """Apply the subscription changes that another process has sent."""
+        remote = self._theirs.setdefault(process, {})
         for subscription, user in changes:
             kind, name, _ = subscription
             users = self._users.setdefault((kind, name), Counter())
-            if before := theirs.pop(subscription, ""):
+            if before := remote.pop(subscription, ""):
                 users[before] -= 1
             if user:
-                theirs[subscription] = user
+                remote[subscription] = user
                 users[user] += 1
             if not users.total():
                 del self._users[kind, name]
@@ -115,9 +119,9 @@ class ProcessSubscriptions:
                 self._matchers[name] = matcher(name)
 
     def count(self, channel: bytes, may_read: Callable[[str], bool], *, is_sharded: bool) -> int:
-        """The number of their subscriptions that get a message."""
+        """Count the subscriptions at the other processes that would receive a message on ``channel``."""
         names = [(SHARDED if is_sharded else CHANNEL, channel)]
         if not is_sharded:
             names += [(PATTERN, name) for name, matches in self._matchers.items() if matches(channel)]
-        found = (self._users[name] for name in names if name in self._users)
-        return sum(count for users in found for user, count in users.items() if may_read(user))
+        user_counts = (self._users[name] for name in names if name in self._users)
+        return sum(count for users in user_counts for user, count in users.items() if may_read(user))

@@ -1,17 +1,22 @@
-"""Delivers no message before one that its node had known of.
+"""Causal ordering of Pub/Sub messages: none is delivered before one that its sending node knew of.
 
-The messages of a connection may leave from several nodes, because a script publishes at its key's
-coordinator. So do those of a key whose coordinator changes. Each link keeps its order, but two links do not.
+The messages of one connection may be sent by several nodes, because a script publishes at its key's
+coordinator. The same holds for the messages about a key whose coordinator changes. Each link is FIFO, but
+there is no order between links.
 
-So each node numbers its messages, and knows the latest number of each other node. A message names the numbers
-that its node has learned since the message before. The receiver holds it back until it has delivered these.
+The mechanism is causal broadcast with a vector clock that is sent as deltas. Each node gives its messages
+sequence numbers, and tracks the latest number of every other node. A message carries the numbers that its
+sender has learned since its previous message (``after``). The receiver holds the message back until it has
+delivered those.
 
-A node learns numbers from the messages that it gets, and from NUMBERS. That message goes ahead of forwarded
-commands and of their replies.
+A node learns numbers from the messages that it receives, and from NUMBERS, which is sent ahead of forwarded
+commands and their replies.
 
-A message that is missing may never come, for example if it was sent before the subscription. So the receiver
-calls its node. The reply comes behind all earlier messages of the link. Nothing waits for a node that is
-passed over, or that has no link.
+A missing message may never arrive, for example if it was sent before the subscription. So the receiver
+*probes* its sender with a request. The reply follows all earlier messages on the link, so whatever is still
+missing then is given up. No message waits for a node that is demoted or has no link.
+
+``pubsub.py`` passes all messages through ``MessageOrder``.
 
 This module is compiled (``pubsub_order.pxd``).
 """
@@ -34,7 +39,7 @@ from sadik.ids import NodeId
 log = logging.getLogger("sadik.resp")
 
 _LOOK_S: Final = 0.025
-"""While messages are held back, the node looks this often for nodes that are passed over."""
+"""While messages are held back, the interval at which the node checks for demoted nodes."""
 
 
 class MessageNumbers(Packed, frozen=True):
@@ -50,12 +55,12 @@ class _HeldMessage(NamedTuple):
 
 
 class MessageOrder:
-    """The numbers of messages, and the messages that wait for earlier ones.
+    """Assigns sequence numbers to this node's messages, and holds back messages that arrive too early.
 
     Args:
-        first_number: It is above the numbers of the node's earlier runs.
+        first_number: Greater than all sequence numbers that this node used before its restart.
         timeout_ms: The longest wait for a node whose message is missing.
-        passed_over: Gives the nodes that no message waits for.
+        passed_over: Returns the demoted nodes. No message waits for them.
     """
 
     def __init__(
@@ -68,8 +73,9 @@ class MessageOrder:
         self._node, self._number, self._timeout_ms = node, first_number, timeout_ms
         self._passed_over = passed_over
         self._peers: Peers | None = None
-        # By linked node, the number up to which its messages have come or are given up.
+        # By linked node, the number up to which its messages have arrived or were given up.
         self._received: dict[str, int] = {}
+        # By node, the latest number known here, and the numbers learned since this node's last message.
         self._latest: dict[str, int] = {}
         self._learned: dict[str, int] = {}
         # The linked nodes that know this node's own number, and those that know all of ``_latest``.
@@ -95,7 +101,7 @@ class MessageOrder:
     # The sender.
 
     def next_message(self, receivers: Iterable[str]) -> tuple[int, dict[str, int]]:
-        """The number of a new message of this node, and the numbers that it must not overtake."""
+        """Return the sequence number for a new message of this node, and the numbers that it follows."""
         self._number = self._latest[self._node] = self._number + 1
         after, self._learned = self._learned, {}
         self._told_own = set(receivers)
@@ -103,14 +109,17 @@ class MessageOrder:
         return self._number, after
 
     def tell(self, node: NodeId) -> None:
-        """Call this before commands leave for a node. Their messages then follow all that this node knows."""
+        """Send NUMBERS to a node, unless it is up to date. Call this before commands are sent to it.
+
+        The messages that those commands publish then follow all messages that this node knows of.
+        """
         if self._latest and node not in self._told_all and self._peers is not None:
             self._told_own.add(node)
             self._told_all.add(node)
             self._peers.send(node, Kind.NUMBERS, 0, (encode(MessageNumbers(self._latest)),))
 
     def tell_all(self) -> None:
-        """Tell the nodes that have not got this node's latest message of its number."""
+        """Send NUMBERS to the nodes that do not know the number of this node's latest message."""
         for node in sorted(self._received.keys() - self._told_own):
             self.tell(NodeId(node))
 
@@ -154,7 +163,7 @@ class MessageOrder:
                 self._ask_for(messages[0].after)
             if self._called.intersection(self._received):
                 break
-            # No call is under way, so the numbers are wrong, or their nodes cannot be asked.
+            # No probe is in flight, so the numbers are wrong or their nodes cannot be asked. Deliver anyway.
             self._deliver_first(next(iter(self._held)))
         if self._held and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self._on_timer)
@@ -186,7 +195,8 @@ class MessageOrder:
                 assert self._peers is not None
                 done = partial(self._on_reply, node, max(number, self._latest.get(node, 0)))
                 try:
-                    # Each version answers LISTEN, and a further one changes nothing.
+                    # LISTEN serves as the probe, because every version answers it and a repeated one changes
+                    # nothing.
                     self._peers.ask(NodeId(node), Kind.LISTEN, b"", self._timeout_ms, done)
                 except SadikError:
                     continue

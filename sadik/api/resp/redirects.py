@@ -1,7 +1,7 @@
-"""Sends invalidations to the connection that CLIENT TRACKING names. That one may be at another node.
+"""CLIENT TRACKING REDIRECT: sends invalidations to another connection, which may be at another node.
 
-If the link between the two nodes breaks, the receiver is told to forget all keys, and the tracking connection
-is closed. Nobody could invalidate its further reads.
+If the link between the two nodes breaks, the receiving connection is told to invalidate all keys. The
+tracking connection is closed, because its further reads could not be invalidated.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class RedirectRequest(Packed, array_like=True, frozen=True):
 class Invalidation(Packed, array_like=True, frozen=True):
     """INVALIDATE: keys that a connection must forget, or None for all.
 
-    It is sent back if the client is gone.
+    The receiving node sends it back as a reply if the connection no longer exists.
     """
 
     client: int
@@ -68,7 +68,7 @@ class Redirects:
     ) -> None:
         self._connections, self._peers = connections, peers
         self._on_gone, self._on_lost = on_gone, on_lost
-        # By connection of this node, the other nodes that send invalidations for it.
+        # For each local connection, the other nodes that send invalidations to it.
         self._senders: dict[int, set[NodeId]] = {}
         self._endpoint = Endpoint(
             peers, Kind.REDIRECT, RedirectRequest, bytes, self._on_request, timeout_ms=_ASK_MS
@@ -82,7 +82,9 @@ class Redirects:
         if self._has(request):
             return RedirectTarget(None, request.client)
         answers = (await self._endpoint.ask_all(nodes, request)).items()
-        return next((RedirectTarget(node, request.client) for node, one in answers if one == b"\1"), None)
+        return next(
+            (RedirectTarget(node, request.client) for node, answer in answers if answer == b"\1"), None
+        )
 
     def _has(self, request: RedirectRequest) -> bool:
         connection = self._connections.get(request.client)

@@ -1,10 +1,18 @@
-"""A node as a Redis Sentinel: it learns the addresses of the others, and announces each switch of the master.
+"""Emulates Redis Sentinel: each node names a master to Sentinel clients, and announces switches.
 
-Nothing runs until a client asks one of the nodes. From then on each node keeps the others told of its address
-and its choices. ``sentinel_election.py`` has the rules of a choice.
+Any node serves all keys, so the *master* is only the node to which these clients are directed. A *choice* is
+a node's current view of the master for one master name. ``sentinel_election.py`` has the rules for choosing,
+and ``commands/sentinel.py`` the commands.
+
+Nothing runs until a client asks one of the nodes. From then on, each node sends the others its client address
+and its choices (SENTINEL) whenever they change.
+
+A node that has lost its quorum names no master. After the peer timeout, it closes its clients' connections if
+it was the master, so that they ask another node. A host that still asks this node for a master is *stranded*:
+its data connections are closed, and its HELLO is refused.
 
 A loopback address leads to the right node only on its own machine. So nodes that listen on loopback choose
-among those of their machine.
+among the nodes of their machine.
 """
 
 from __future__ import annotations
@@ -50,7 +58,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("sadik.resp")
 
 PORT_USER: Final = User("sentinel port", [])
-"""The user of all clients of the Sentinel port. It has no rights."""
+"""The user of all clients of the Sentinel port. It has no permissions."""
 NO_MASTER: Final = "NOQUORUM this node reaches too few nodes to name a master; ask another node"
 
 _SWITCH: Final = b"+switch-master"
@@ -84,15 +92,15 @@ class PortClient(Recipient, Protocol):
 
 def address_for(session: Session, address: str) -> Address:
     """An address as one client needs it. The host that the client has reached replaces a wildcard."""
-    found = Address.parse(address)
-    if not (found.is_everywhere and session.local_address):
-        return found
+    parsed = Address.parse(address)
+    if not (parsed.is_everywhere and session.local_address):
+        return parsed
     host = session.local_address.rpartition(":")[0].strip("[]").removeprefix("::ffff:")
-    return Address(host, found.port)
+    return Address(host, parsed.port)
 
 
 class Sentinel:
-    """Knows the master of each of this node's names.
+    """Tracks the master for each of the master names that this node is configured with.
 
     Args:
         connections: The open connections of the server, by the ids of their sessions.
@@ -170,7 +178,7 @@ class Sentinel:
         self._address = str(self._config.resp.sentinel_advertise or Address(host, port))
 
     async def withdraw(self) -> None:
-        """Send the clients to another node before this one stops. A node that hangs gets only a moment."""
+        """Redirect the clients to another node before this one stops. Waits only briefly for peers."""
         self._address = ""
         if self._ticker is not None:
             self._update()
@@ -201,7 +209,7 @@ class Sentinel:
         return list(self._elections)
 
     async def consult(self, session: Session) -> None:
-        """Bring the choices up to date. The first question waits one round trip for the other nodes."""
+        """Bring the choices up to date. The first request waits one round trip for the other nodes."""
         self._start()
         self._update()
         if self._has_released:
@@ -224,19 +232,24 @@ class Sentinel:
         return self._elections[name].choice if self.has_quorum() else None
 
     def candidates(self, name: str) -> dict[NodeId, Candidate]:
-        """The nodes of the layout that have a name and take clients, by this node's knowledge."""
+        """The nodes of the layout that serve this master name and accept clients, as far as known here."""
         view, degraded = self._batches.view, self._batches.health.degraded
         processes = dict(zip(view.nodes, view.up, strict=True))
-        unwell = {node_of(one) for one, is_up in processes.items() if not is_up or one in degraded}
+        unhealthy = {
+            node_of(process) for process, is_up in processes.items() if not is_up or process in degraded
+        }
         since_ns = self._clock.monotonic_ns() - self._patience_ns
-        failed = {*self._batches.health.troubled, *(one for one, is_up in processes.items() if not is_up)}
-        failed.update(one for one, at_ns in self._impaired_since_ns.items() if at_ns <= since_ns)
+        failed = {
+            *self._batches.health.troubled,
+            *(process for process, is_up in processes.items() if not is_up),
+        }
+        failed.update(process for process, at_ns in self._impaired_since_ns.items() if at_ns <= since_ns)
         failed = {*map(node_of, failed)}
         addresses = {process: state.address for process, state in self._voters(name)}
         addresses[self._me] = self._address
         return {
             node_of(process): Candidate(
-                address, node_of(process) not in unwell | failed, node_of(process) in failed
+                address, node_of(process) not in unhealthy | failed, node_of(process) in failed
             )
             for process, address in sorted(addresses.items())
             if address and processes.get(process)
@@ -278,11 +291,13 @@ class Sentinel:
         self._update()
 
     def _update(self) -> None:
-        """Choose the masters, and tell the other nodes and the subscribers of each change."""
+        """Choose the masters, and report each change to the other nodes and to the subscribers."""
         if self._ticker is None:
             return
         now_ns, has_quorum = self._clock.monotonic_ns(), self.has_quorum()
-        self._impaired_since_ns = {one: self._impaired_since_ns.get(one, now_ns) for one in self._impaired()}
+        self._impaired_since_ns = {
+            node: self._impaired_since_ns.get(node, now_ns) for node in self._impaired()
+        }
         unheard = self._linked - self._states.keys() - self._batches.health.degraded
         may_decide = has_quorum and not unheard
         self._is_informed |= may_decide
@@ -296,7 +311,7 @@ class Sentinel:
         self._release_clients(has_quorum, now_ns)
 
     def _voters(self, name: str) -> Iterator[tuple[NodeId, _State]]:
-        """The other processes that have a name and take clients."""
+        """The other processes that serve this master name and accept clients."""
         return (
             (process, state)
             for process, state in self._states.items()
@@ -304,9 +319,10 @@ class Sentinel:
         )
 
     def _release_clients(self, has_quorum: bool, now_ns: int) -> None:
-        """Turn Sentinel clients away from a node that is cut off. Most ask anew only after a disconnect.
+        """Disconnect Sentinel clients from a node that has lost its quorum.
 
-        The wait lets a node that has only stood still find its links again.
+        Most clients ask for the master again only after a disconnect. The node first waits for the peer
+        timeout, so that after a mere pause it can restore its links.
         """
         if has_quorum or not self._readiness.was_ready():
             self._cut_off_ns, self._has_released, self._stranded_hosts = None, False, set()
@@ -353,8 +369,8 @@ class Sentinel:
             heads = [[b"message"]] * (channel in session.channels)
             heads += [[b"pmessage", pattern] for pattern in session.patterns if matcher(pattern)(channel)]
             for head in () if client.closing else heads:
-                places = (address_for(session, address) for address in addresses)
-                text = " ".join([start, *(f"{one.host} {one.port}" for one in places)])
+                endpoints = (address_for(session, address) for address in addresses)
+                text = " ".join([start, *(f"{endpoint.host} {endpoint.port}" for endpoint in endpoints)])
                 client.push(push([*head, channel, text.encode()], session.protocol))
 
     # Other nodes.

@@ -1,10 +1,11 @@
-"""The rules by which nodes agree on the master that they name to clients of Redis Sentinel.
+"""The rules by which nodes agree on the master that they name to Redis Sentinel clients.
 
-Any node serves all keys, so the master has no special work, and two masters harm no data. But the nodes
-should agree: a client drops its connections whenever it hears of another master.
+Any node serves all keys, so the master has no special duties, and two masters cannot harm the data. But the
+nodes should agree, because a client drops its connections whenever it hears of another master.
 
-Nodes tell each other their choice, and the greatest epoch wins. A master stays until most other nodes have
-lost it, or until it gives up by itself. So neither a node that returns nor one broken link changes it.
+Nodes send each other their ``Choice`` (``sentinel.py``), and the highest epoch wins. A master stays until a
+majority of the other nodes vote that it is lost, or until it steps down itself. So neither a node that
+returns nor a single broken link causes a switch.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ HOLD_NS: Final = 10_000_000_000
 Otherwise the clients of an overloaded cluster would go from node to node.
 """
 MEET_NS: Final = 3_000_000_000
-"""The time that a node waits for a link to a master of which it has only heard.
+"""How long a node waits for a link to a master that it knows only from another node's choice.
 
-After a split the links return one by one. Without the wait, each side would vote the other's master out.
+After a network partition, the links return one by one. Without the wait, each side would vote the other's
+master out.
 """
 
 
@@ -74,10 +76,10 @@ class Election:
         self._held_until_ns = 0
         self._awaited_until_ns = 0
 
-    def learn(self, told: Choice, now_ns: int) -> None:
-        """Take over the choice of another node, if it is the later one."""
-        if self.choice is None or told.rank > self.choice.rank:
-            self._choose(Choice(told.epoch, told.node, told.address), now_ns)
+    def learn(self, remote: Choice, now_ns: int) -> None:
+        """Adopt the choice of another node if it ranks higher than the current one."""
+        if self.choice is None or remote.rank > self.choice.rank:
+            self._choose(Choice(remote.epoch, remote.node, remote.address), now_ns)
             self._awaited_until_ns = now_ns + MEET_NS
 
     def decide(
@@ -95,11 +97,11 @@ class Election:
         if choice is not None:
             is_lost = self._is_lost(choice, candidates, successor, now_ns)
             self.choice = msgspec.structs.replace(choice, is_lost=is_lost)
-            voters = {process: told for process, told in others.items() if node_of(process) != choice.node}
+            voters = {process: vote for process, vote in others.items() if node_of(process) != choice.node}
             agreed = [
                 process
-                for process, told in voters.items()
-                if told and told.is_lost and told.rank == choice.rank
+                for process, vote in voters.items()
+                if vote and vote.is_lost and vote.rank == choice.rank
             ]
             is_agreed = is_node_majority([self._node, *agreed], [self._node, *voters])
             if not (is_lost and (choice.node == self._node or is_agreed)):

@@ -121,7 +121,7 @@ class SentinelConnection(asyncio.Protocol):
         return (await executor.execute(session, [words]))[0]
 
     async def _log_in(self, password: bytes) -> None:
-        """Without a password any is accepted, because some clients send that of the data."""
+        """Check the port's password. If it has none, any is accepted: some clients send the data port's."""
         if self._password is not None and not hmac.compare_digest(password, self._password):
             await asyncio.sleep(_FAILED_LOGIN_S)
             raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")

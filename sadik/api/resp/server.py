@@ -59,13 +59,13 @@ class RespServer:
     """Serves Redis clients from one node.
 
     Attributes:
-        logins: Tells who a client is.
-        settings: CONFIG names and values: inert ones can be set, real ones are shown.
+        logins: Authenticates clients.
+        settings: The names and values that CONFIG shows (``commands/settings.py``).
         limits: The configuration of connections.
         budget: Limits the buffers of all clients together.
         waiting: The clients that wait for an element.
-        cluster: The port for clients of Redis Cluster.
-        sentinel: The masters that clients of Redis Sentinel are told.
+        cluster: The Redis Cluster port.
+        sentinel: Chooses the masters that are named to Redis Sentinel clients.
         pubsub: Channels and their subscribers.
         monitors: The clients that see the commands of others.
         saved_ms: The time of the last SAVE, or of the start.
@@ -165,7 +165,10 @@ class RespServer:
 
     @property
     def underway_ms(self) -> int:
-        """A write whose stamp is older has ended, whichever node has coordinated it."""
+        """The longest time that a write can be in flight, measured from its timestamp.
+
+        A write with an older timestamp has ended, whichever node has coordinated it.
+        """
         return self._underway_ms + self.node.peers.limits.request_extra_ms
 
     # Start and stop.
@@ -184,7 +187,7 @@ class RespServer:
         return bound
 
     async def start_cluster(self, address: Address) -> Address:
-        """Listen for clients of Redis Cluster, like ``start``. ``ClusterPort.announce`` must follow."""
+        """Listen for Redis Cluster clients, like ``start``. ``ClusterPort.announce`` must follow."""
         return await self._listen(lambda: ClusterConnection(self, self.cluster, self._clock), address)
 
     async def _listen(self, factory: Factory, address: Address) -> Address:
@@ -199,7 +202,7 @@ class RespServer:
         return listener
 
     async def share(self, port: SharedPort) -> None:
-        """Listen on the port that all processes of the node share, too. Raises OSError."""
+        """Also listen on the port that all processes of the node share. Raises OSError."""
         await self._add(Listener(lambda: RespConnection(self), self._certificates, _TLS_REQUIRED)).share(port)
         self._facts.resp_port = port.address.port
         self.sentinel.open(port.address.port)
@@ -286,7 +289,7 @@ class RespServer:
             connection.give_up()
 
     def drop_if_timed_out(self, session: Session, begun_ns: int, is_queued: bool = False) -> bool:
-        """Drop the input of a client that has timed out on its request from ``begun_ns``; True if it has."""
+        """If a client has timed out on its request from ``begun_ns``, drop its input and return True."""
         connection = self._connections.get(session.id)
         if connection is None:
             return session.is_lost and (is_queued or self.node.batches.has_others)
@@ -303,7 +306,8 @@ class RespServer:
         is_disturbed = was_paused or node.takeover.has_changed_since(begun_ns)
         if is_disturbed and connection.lost and node.batches.has_others:
             return True
-        # A multiplexing client sends until it times out, so recent input proves nothing after a fault.
+        # A multiplexing client keeps sending until it times out, so after a fault, recent input does not
+        # prove that it is still waiting.
         since_ns = begun_ns if is_disturbed else max(begun_ns, connection.input_ns)
         return node.waking.is_timeout(connection.eof_ns - since_ns, is_queued)
 
@@ -338,7 +342,7 @@ class RespServer:
         """Run the commands of an HTTP request in order, and return their replies as Python values.
 
         Args:
-            is_gone: Tells whether the client has gone. Only with it do commands wait for elements.
+            is_gone: Tells whether the client has disconnected. Without it, blocking commands do not wait.
         """
         session = Session.of_http(bucket)
         if all(command and command.reads for command in map(self.executor.admission.find, commands)):
@@ -350,8 +354,8 @@ class RespServer:
         self, bucket: bytes, commands: Sequence[list[bytes]]
     ) -> tuple[int, ErrorReply] | None:
         """Run the writes of an HTTP request, and return the index and the error of the first failure."""
-        found = await find_refused(self, Session.of_http(bucket), commands)
-        return None if found is None else (found[0], unwrapped(found[1]))
+        failure = await find_refused(self, Session.of_http(bucket), commands)
+        return None if failure is None else (failure[0], unwrapped(failure[1]))
 
     def sessions(self) -> list[Session]:
         """The sessions of all connections, as they are now."""
@@ -380,7 +384,7 @@ class RespServer:
         return user is not None and user.may(Right.READ, bucket)
 
     def _on_user(self, name: str) -> None:
-        """Update the connections of a user whose rights have changed. Close them if the user is removed."""
+        """Update the connections of a user whose permissions changed. Close them if the user is removed."""
         user = self.logins.users.user(name)
         for connection in list(self._connections.values()):
             session = connection.session
@@ -393,7 +397,7 @@ class RespServer:
                 connection.apply_session()
 
     def allowance_of(self, session: Session) -> Allowance | None:
-        """The allowance that limits leave to a client; None if no limit applies."""
+        """The quota allowance of a session's user and bucket; None if no quota applies."""
         return None if self._quotas is None else self._quotas.allowance(session.user.name, session.bucket)
 
     def is_monitored(self, bucket: bytes) -> bool:

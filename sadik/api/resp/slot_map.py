@@ -1,4 +1,4 @@
-"""The map of Redis Cluster: the node that serves each slot, and the replies that tell clients so.
+"""The Redis Cluster slot map: the master of each slot, and the CLUSTER replies that describe it.
 
 The slots of a partition belong to its first live primary, which coordinates their updates. A map lists no
 replicas. In Redis a node is either a master or a replica, and every node of Sadik is a master of some slots.
@@ -27,7 +27,7 @@ _ID_BYTES: Final = 20
 
 
 class Master(NamedTuple):
-    """A node as clients of Redis Cluster know it."""
+    """A node as Redis Cluster clients see it."""
 
     node: NodeId
     id: str
@@ -49,10 +49,11 @@ class SlotMap:
 
     Args:
         targets: The replicas of the bucket that the map is for.
-        masters: The nodes that have a port for clients of Redis Cluster, with this node among them.
+        masters: The nodes that have a Redis Cluster port, including this node.
         degraded: Nodes that should not coordinate.
         partition: The partition of a ``together`` bucket. Its master gets all slots.
-        owner_order: The replicas of an exact bucket, in the order in which they should own its partitions.
+        owner_order: For a strongly consistent bucket, each partition's replicas in order of leader
+            preference.
     Attributes:
         masters: The nodes that are up, sorted by name.
         me: The number of this node in ``masters``.
@@ -79,18 +80,19 @@ class SlotMap:
         self._slots_each = digest.SLOTS >> view.partition_bits
         self._encoded: dict[tuple[str, int], bytes] = {}
         number_of = np.array([numbers.get(node, -1) for node in view.nodes], dtype=np.int64)
-        fit_number_of = np.where([node in degraded for node in view.nodes], -1, number_of)
+        healthy_number_of = np.where([node in degraded for node in view.nodes], -1, number_of)
         owners = np.full(1 << view.partition_bits, -1, dtype=np.int64)
-        # Any node takes any request. So a fallback, or at last this node, serves where no primary can.
+        # Any node accepts any request. So if no primary is available, a fallback serves the slots, and as a
+        # last resort this node.
         for candidates, number in (
-            (primaries, fit_number_of),
+            (primaries, healthy_number_of),
             (primaries, number_of),
             (view.order, number_of),
         ):
             rows = np.flatnonzero(owners < 0)
             if candidates.size and rows.size:
-                found = number[candidates[rows]]
-                owners[rows] = found[np.arange(len(rows)), (found >= 0).argmax(axis=1)]
+                numbered = number[candidates[rows]]
+                owners[rows] = numbered[np.arange(len(rows)), (numbered >= 0).argmax(axis=1)]
         if partition is not None:
             owners[:] = owners[partition % len(owners)]
         self.owners: npt.NDArray[np.int64] = np.where(owners < 0, self.me, owners)
@@ -104,8 +106,8 @@ class SlotMap:
     @cached_property
     def own_partitions(self) -> npt.NDArray[np.bool_]:
         """A mask of the partitions that this node serves."""
-        found: npt.NDArray[np.bool_] = self.owners == self.me
-        return found
+        mask: npt.NDArray[np.bool_] = self.owners == self.me
+        return mask
 
     @cached_property
     def own_slots(self) -> bytes:
@@ -128,21 +130,24 @@ class SlotMap:
     @cached_property
     def ranges_by_master(self) -> list[list[tuple[int, int]]]:
         """First and last slot of the ranges of each master."""
-        found: list[list[tuple[int, int]]] = [[] for _ in self.masters]
+        by_master: list[list[tuple[int, int]]] = [[] for _ in self.masters]
         for first, last, owner in self.ranges:
-            found[owner].append((first, last))
-        return found
+            by_master[owner].append((first, last))
+        return by_master
 
     def reply(self, name: str, protocol: int) -> bytes:
         """The reply to CLUSTER ``name``: slots, shards or nodes."""
-        found = self._encoded.get((name, protocol))
-        if found is None:
+        encoded = self._encoded.get((name, protocol))
+        if encoded is None:
             make = {"slots": self._slots, "shards": self._shards, "nodes": self._nodes}[name]
-            found = self._encoded[name, protocol] = make(protocol)
-        return found
+            encoded = self._encoded[name, protocol] = make(protocol)
+        return encoded
 
     def _slots(self, protocol: int) -> bytes:
-        nodes = [encode([one.address.host, one.address.port, one.id, {}], protocol) for one in self.masters]
+        nodes = [
+            encode([master.address.host, master.address.port, master.id, {}], protocol)
+            for master in self.masters
+        ]
         return resp.array(
             [b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, nodes[owner]) for first, last, owner in self.ranges]
         )

@@ -1,6 +1,6 @@
 """Passes the commands of Redis clients to a trace (``api/traces.py``), when they are answered.
 
-A command is one request for each of its keys. Only the node that the client has asked notes the command.
+A command becomes one traced request per key. Only the node that the client is connected to records it.
 """
 
 from __future__ import annotations
@@ -78,11 +78,12 @@ def _requests_of_runs(
             stops[number],
             buffers[number].owner.session,
         )
-        # Commands that the batch has not begun come again, like new ones.
+        # Commands that the batch has not begun run again later, like new ones, and are traced then.
         begun = first + len(status[first:stop].rstrip(UNDONE))
         client, bucket = str(session.id), session.bucket
         if begun == stop and not kinds[first:stop].translate(None, _GET_AND_SET):
-            # Most runs only get and set values. Their columns say all, and cost much less than their words.
+            # Most runs contain only GET and SET. The batch's columns describe them fully, and are much
+            # cheaper to read than the commands' words.
             for i in range(first, stop):
                 key = batch.name(i)[len(bucket) + 3 :]
                 if kinds[i] == columns.SET:
@@ -94,18 +95,18 @@ def _requests_of_runs(
                         arrived_ns, client, bucket, key, "get", lengths[i] if status[i] == columns.OK else 0
                     )
             continue
-        for start, behind, words in resp.commands_of(batch, first, stop):
+        for start, after, words in resp.commands_of(batch, first, stop):
             if start >= begun:
                 break
-            found = [
+            value_lengths = [
                 lengths[i] if status[i] == columns.OK else 0
-                for i in range(start, behind)
+                for i in range(start, after)
                 if kinds[i] == columns.GET
             ]
             if kinds[start] == columns.CONTEXT_GET and status[start] == columns.OK:
-                found = [len(newest.payload) for newest in decode_siblings(batch.value(start))[0][:1]]
+                value_lengths = [len(newest.payload) for newest in decode_siblings(batch.value(start))[0][:1]]
             command = table.COMMANDS[words[0].lower()]
-            yield from _requests(arrived_ns, client, bucket, command, words, found)
+            yield from _requests(arrived_ns, client, bucket, command, words, value_lengths)
 
 
 def _requests_of_jobs(pipeline: Pipeline, jobs: Sequence[Job]) -> Iterator[TracedRequest]:
@@ -126,38 +127,47 @@ def _requests_of_job(pipeline: Pipeline, job: Job, reply: Reply) -> Iterator[Tra
             else None
         )
     if isinstance(reply, bytes):
-        found = [len(reply)]
+        value_lengths = [len(reply)]
     else:
         has_items = not isinstance(reply, int | float | Status | Failure | NoArray | None)
-        found = [size_of(reply) // count * has_items] * count
+        value_lengths = [size_of(reply) // count * has_items] * count
     client = str(pipeline.session.id)
-    yield from _requests(pipeline.begun_ns, client, pipeline.bucket, job.command, job.arguments, found)
+    yield from _requests(
+        pipeline.begun_ns, client, pipeline.bucket, job.command, job.arguments, value_lengths
+    )
 
 
 def _requests(
-    arrived_ns: int, client: str, bucket: bytes, command: Command, words: list[bytes], found: Sequence[int]
+    arrived_ns: int,
+    client: str,
+    bucket: bytes,
+    command: Command,
+    words: list[bytes],
+    value_lengths: Sequence[int],
 ) -> Iterator[TracedRequest]:
     """The traced requests of a command, one for each key.
 
     Args:
-        found: The lengths of the values that a read has found, for each key or for each element.
+        value_lengths: The lengths of the values that a read has found, for each key or for each element.
     """
-    operation, places = _operation(command, words), command.key_positions(words)
-    if not operation or not places:
+    operation, positions = _operation(command, words), command.key_positions(words)
+    if not operation or not positions:
         return
     ttl_s = 0
     if operation in ("get", "gets"):
-        sizes = found if len(found) == len(places) else [sum(found)] * len(places)
+        sizes = (
+            value_lengths if len(value_lengths) == len(positions) else [sum(value_lengths)] * len(positions)
+        )
     elif operation == "delete":
-        sizes = [0] * len(places)
+        sizes = [0] * len(positions)
     elif command.pairs:
-        sizes = [len(words[at + 1]) for at in places]
+        sizes = [len(words[at + 1]) for at in positions]
     elif command.name in _VALUE_AT:
         at = _VALUE_AT[command.name]
         sizes, ttl_s = [len(words[at])], _ttl_s([words[0], words[2], *words[at + 1 :]])
     else:
-        sizes = [sum(map(len, words[places[-1] + 1 :])) // len(places)] * len(places)
-    for at, size in zip(places, sizes, strict=True):
+        sizes = [sum(map(len, words[positions[-1] + 1 :])) // len(positions)] * len(positions)
+    for at, size in zip(positions, sizes, strict=True):
         yield TracedRequest(arrived_ns, client, bucket, words[at], operation, size, ttl_s)
 
 
