@@ -1,27 +1,34 @@
-"""Publish and subscribe: this node's subscribers, and the messages to and from other nodes.
+"""Cluster-wide Pub/Sub: this node's subscribers, and the messages to and from other nodes.
 
-A message is handed to each connection that listens at the moment and whose user may read the bucket from
-which it was published; it is stored nowhere. The node at which it is published sends it to every linked node
-that has subscribers. A node with its first subscriber says LISTEN to the others. A node without subscribers
-answers a message, which ends the sending until the next LISTEN. So nodes without subscribers cost nothing.
+Delivery is at most once, and messages are not stored. A message goes to each connection that is subscribed at
+that moment and whose user may read the bucket from which it was published.
 
-A subscription counts from the moment of its command, because clients such as Celery do not wait for the
-confirmation. They read a key on another connection, and wait for a message if the key is missing. Another
+Messages between nodes:
+
+- LISTEN: a node sends it to the others when it gets its first subscriber.
+- PUBLISH: the node at which a message is published sends it to every linked node that has sent LISTEN.
+- A node without subscribers replies to PUBLISH, which stops further messages until its next LISTEN. So nodes
+  without subscribers cost nothing.
+
+A subscription takes effect with its command, not with its confirmation, because clients such as Celery do not
+wait for that. They read a key on another connection, and wait for a message if the key is missing. Another
 process may serve that read, so no later message may overtake the subscription:
 
-- In a cluster a message is delivered after the input that clients have sent before it.
-- A connection stays a subscriber between its subscriptions, so its node gets messages without a gap.
+- In a cluster, a message is delivered only after the input that clients have sent before it has run
+  (``input_barrier.py``).
+- A connection still counts as a subscriber between its subscriptions, so its node receives messages without a
+  gap.
 - The processes of a node always listen to each other.
 
 Only the confirmation waits for the other nodes (``pipelines.py``).
 
-``pubsub_order.py`` keeps the order of messages that come from several nodes.
+``pubsub_order.py`` keeps messages from several nodes in causal order.
 
-Sharded channels go the same way, so a subscriber may be at any node. They have names of their own, which no
-pattern matches.
+Sharded channels use the same mechanism, so a subscriber may be at any node. They have their own namespace,
+which no pattern matches.
 
-A client of Redis Cluster subscribes to keyspace events at each master, so it gets only those of the master's
-slots.
+A Redis Cluster client subscribes to keyspace events at each master, so each master sends it only the events
+of its own slots.
 """
 
 from __future__ import annotations
@@ -64,8 +71,9 @@ class PublishedMessage(Packed, frozen=True):
 
     Attributes:
         slot: The slot of the key, if the message is a keyspace event.
-        number, after: Its number among the sender's messages, and by node those that it must not overtake.
-        ending: The id of an event that several nodes may publish.
+        number: The message's sequence number at the sender.
+        after: By node, the sequence number of a message that must be delivered before this one.
+        ending: The id of an expiry or eviction event, which several nodes may publish. It removes duplicates.
     """
 
     channel: bytes
@@ -105,7 +113,7 @@ class PubSub:
         order: Holds a message back until the earlier ones are delivered.
     Attributes:
         channels, patterns, shard_channels: Name -> the one or more sessions that listen, by id.
-        listening: Other nodes that want messages: all that have subscribers, and some that had.
+        listening: Other nodes that want messages: all that have subscribers, and some that had them earlier.
         publishers: Session id -> the number of its messages that wait for their delivery here.
         is_first: Tells whether a node is the first to publish the event of an expired or evicted key.
         may_read: Tells whether a bucket may be read by the user of a name.
@@ -141,7 +149,7 @@ class PubSub:
         self.may_read: Callable[[bytes, str], bool] = lambda bucket, user: True
         self._linked: set[NodeId] = set()
         self._listen: StandingRequest[ListenRequest, None] | None = None
-        """Nodes that know, or are being told, that this one wants messages."""
+        """Sends LISTEN to the nodes whose messages this node wants, and tracks which have acknowledged it."""
 
     # Subscriptions.
 
@@ -153,7 +161,7 @@ class PubSub:
         """Subscribe a session to patterns. Raises CommandError for a pattern that is too long."""
         matchers = {pattern: matcher(pattern) for pattern in patterns}
         counts = self._subscribe(session, patterns, self.patterns, session.patterns)
-        self._matchers.update((name, found) for name, found in matchers.items() if name in self.patterns)
+        self._matchers.update((name, matches) for name, matches in matchers.items() if name in self.patterns)
         return counts
 
     def subscribe_sharded(self, session: Session, channels: Sequence[bytes]) -> list[int]:
@@ -168,7 +176,7 @@ class PubSub:
         own: dict[bytes, None],
     ) -> list[int]:
         if session.id not in self._connections:
-            # Its client has gone, or is no connection of this server.
+            # The client has disconnected, or the session belongs to no connection of this server.
             return []
         self._subscribers.add(session.id)
         if self._listen is not None:
@@ -220,12 +228,12 @@ class PubSub:
         session: Session,
         names: Iterable[bytes],
         listeners: dict[bytes, dict[int, Session]],
-        own: dict[bytes, None],
+        session_names: dict[bytes, None],
     ) -> list[int]:
         counts = []
         for name in names:
-            if name in own:
-                del own[name]
+            if name in session_names:
+                del session_names[name]
                 del listeners[name][session.id]
                 if not listeners[name]:
                     del listeners[name]
@@ -250,7 +258,8 @@ class PubSub:
         """Deliver a message here, and send it to other nodes. Returns the number of local receivers."""
         receivers = self._publish(PublishedMessage(channel, message, bucket, is_sharded), session_id)
         if not session_id:
-            # Another node has sent the command, and must know of the message before it gets the reply.
+            # The command came from another node, which must learn the message's sequence number before it
+            # gets the reply.
             self._order.tell_all()
         return receivers
 
@@ -264,7 +273,10 @@ class PubSub:
             asyncio.get_running_loop().call_soon(self._tell_of_events)
 
     def _tell_of_events(self) -> None:
-        """Tell all nodes of a turn's events, because one of them may be the next coordinator of the keys."""
+        """Send all nodes the sequence number of this turn's last event.
+
+        One of them may be the next coordinator of the keys, and its events must not overtake these.
+        """
         self._has_untold_events = False
         self._order.tell_all()
 
@@ -291,6 +303,7 @@ class PubSub:
         return self._count(published)
 
     def _take(self, node: str, published: PublishedMessage) -> None:
+        """Pass a message of any node, even this one, to ``MessageOrder``. Skips duplicate events."""
         is_new = published.ending is None or self.is_first(NodeId(node), published.ending)
         deliver = partial(self.after_input, partial(self._deliver, published)) if is_new else lambda: None
         self._order.add(node, published.number, published.after, deliver, waits=bool(self._subscribers))
@@ -311,6 +324,7 @@ class PubSub:
         )
 
     def _end_own(self, session_id: int) -> None:
+        """Record that one of a session's published messages no longer waits for local delivery."""
         if left := self.publishers.pop(session_id) - 1:
             self.publishers[session_id] = left
 
