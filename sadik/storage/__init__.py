@@ -1,4 +1,4 @@
-"""Storage engines, which keep bytes by digest behind the interface ``Engine``.
+"""Storage engines, which store records by key digest behind the interface ``Engine``.
 
 An engine also works without a node::
 

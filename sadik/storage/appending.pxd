@@ -16,7 +16,7 @@ cdef class Appender:
     cdef _index_step(self, writer, records, system)
     @cython.locals(log=Log, tail=int64_t)
     cdef _append(self, LogTail writer, bytes records)
-    @cython.locals(taken=Py_ssize_t)
+    @cython.locals(written=Py_ssize_t)
     cdef _write(self, LogTail writer, tail, bytes records)
     @cython.locals(writer=LogTail, tail=int64_t, records=bytes)
     cpdef write_batch(self, count, digests, names, name_starts, name_lengths, values, value_offsets, spaces, flags)

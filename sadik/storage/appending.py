@@ -1,4 +1,12 @@
-"""Appends records to the log: chooses the segment, checks the free space, and rolls failed writes back.
+"""The log engine's write path: appends records to the active segment.
+
+``LogEngine`` calls the ``Appender``, which chooses the segment, checks the free disk space, rolls failed
+writes back, and updates the index. Each write returns a *ticket*, the sequence number of its last record. A
+*step* is an atomic write batch (``steps.py``). The *reserve* is disk space that ordinary writes must leave
+free (``reserve.py``).
+
+The fast path only compares the new tail with ``writer.limit``. ``_encode_slowly`` handles everything beyond
+that limit: a full segment, a due check of the free space, and a failed or closed engine.
 
 This module is compiled (``appending.pxd``).
 """
@@ -38,44 +46,44 @@ def _encode_step(
     system: Sequence[tuple[bytes, bytes]],
     writer: Writer,
 ) -> bytes:
-    """The records of the next step, for the tail of ``writer``. ``steps.py`` has their order."""
+    """Encode the records of the next step for the tail of ``writer``, in the order of ``steps.py``."""
     codec = writer.codec
     start = writer.tail + _HEAD_BYTES + len(log.steps_dropped)
     seq = log.seq_next + 1
     parts = []
-    at = start
+    offset = start
     for name, value in system:
         flags = system_flags(value) | segment.FLAG_STEP
-        parts.append(codec.encode(at, seq, system_digest(name), name, value, 0, flags))
-        at += len(parts[-1])
+        parts.append(codec.encode(offset, seq, system_digest(name), name, value, 0, flags))
+        offset += len(parts[-1])
         seq += 1
     if batch is not None:
         records = codec.encode_batch(
-            at, seq, batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths,
+            offset, seq, batch.count, batch.digests, batch.data, batch.name_starts, batch.name_lengths,
             batch.sets, batch.set_offsets, batch.spaces, batch.flags, True,
         )  # fmt: skip
         parts.append(records)
         if removed and records:
-            seq = codec.scan(records, at, at + len(records)).seq_next
-        at += len(records)
+            seq = codec.scan(records, offset, offset + len(records)).seq_next
+        offset += len(records)
     if removed:
-        gone = [(digest, b"", b"") for digest in removed]
-        parts.append(codec.encode_many(at, seq, gone, 0, segment.FLAG_REMOVED | segment.FLAG_STEP))
-        at += len(parts[-1])
+        removals = [(digest, b"", b"") for digest in removed]
+        parts.append(codec.encode_many(offset, seq, removals, 0, segment.FLAG_REMOVED | segment.FLAG_STEP))
+        offset += len(parts[-1])
     crc = 0
     for part in parts:
         crc = segment.crc32c(part, crc)
-    head = HEAD.pack(log.step_last, at - start, crc) + log.steps_dropped
+    head = HEAD.pack(log.step_last, offset - start, crc) + log.steps_dropped
     parts.insert(0, codec.encode(writer.tail, log.seq_next, HEAD_DIGEST, HEAD_NAME, head, 0, _HEAD_FLAGS))
     return b"".join(parts)
 
 
 class Appender:
-    """Writes records at the tail of the active segment, all or none, and tells the index of them.
+    """Writes records at the tail of the active segment, all or none, and adds them to the index.
 
     Attributes:
         segment_bytes_max, reserve_bytes: See the properties of ``LogEngine`` with these names.
-        failed: The reason why writes are refused; None while they are taken.
+        failed: The reason why writes are rejected; None while they are accepted.
         is_closed: The engine is closed.
     """
 
@@ -151,18 +159,18 @@ class Appender:
         return log.seq_next - 1
 
     def _index_step(self, writer: Writer, records: bytes, system: Sequence[tuple[bytes, bytes]]) -> None:
-        """Put a step that is written at the tail into the system table and the index."""
+        """Add a step that has just been written at the tail to the system table and the index."""
         log, handle, tail = self._log, writer.handle, writer.tail
         seq = log.step_last = log.seq_next
-        at = _HEAD_BYTES + len(log.steps_dropped)
-        head = records[_RECORD_BYTES + len(HEAD_NAME) : at]
-        log.system[HEAD_DIGEST] = SystemValue(seq, handle, tail, at, HEAD_NAME, head)
+        offset = _HEAD_BYTES + len(log.steps_dropped)
+        head = records[_RECORD_BYTES + len(HEAD_NAME) : offset]
+        log.system[HEAD_DIGEST] = SystemValue(seq, handle, tail, offset, HEAD_NAME, head)
         for name, value in system:
             seq += 1
             length = _RECORD_BYTES + len(name) + len(value)
-            log.system[system_digest(name)] = SystemValue(seq, handle, tail + at, length, name, value)
-            at += length
-        log.seq_next = seq + 1 + self._index(handle, tail + at, memoryview(records)[at:])
+            log.system[system_digest(name)] = SystemValue(seq, handle, tail + offset, length, name, value)
+            offset += length
+        log.seq_next = seq + 1 + self._index(handle, tail + offset, memoryview(records)[offset:])
         writer.tail = tail + len(records)
 
     def write_records(self, encode: Callable[[Writer], bytes]) -> int:
@@ -171,10 +179,10 @@ class Appender:
         return self._append(writer, records)
 
     def write_removals(self, digests: Sequence[bytes]) -> int:
-        """Append a record of removal for each of one or more digests. These may use the reserve."""
-        gone, seq = [(digest, b"", b"") for digest in digests], self._log.seq_next
+        """Append a removal record for each of one or more digests. These may use the reserve."""
+        removals, seq = [(digest, b"", b"") for digest in digests], self._log.seq_next
         writer, records = self._encode(
-            lambda writer: writer.codec.encode_many(writer.tail, seq, gone, 0, segment.FLAG_REMOVED),
+            lambda writer: writer.codec.encode_many(writer.tail, seq, removals, 0, segment.FLAG_REMOVED),
             urgent=True,
         )
         ticket = self._append(writer, records)
@@ -214,9 +222,9 @@ class Appender:
     def _write(self, writer: Writer, tail: int, records: bytes) -> None:
         """Write records at the tail, all or none. The caller moves the tail."""
         try:
-            taken = writer.write_at(records, tail)
-            if taken != len(records):
-                writer.finish(records, taken)
+            written = writer.write_at(records, tail)
+            if written != len(records):
+                writer.finish(records, written)
         except OSError as error:
             assert isinstance(writer, SegmentWriter), "nothing is written without a segment"
             refused = writer.roll_back(error)
@@ -228,7 +236,7 @@ class Appender:
                 # The variable would form a cycle with the traceback, which holds the records.
                 del refused
 
-    # Room.
+    # Segment capacity and disk space.
 
     def _encode(
         self, encode: Callable[[Writer], bytes], *, urgent: bool = False
@@ -255,7 +263,8 @@ class Appender:
             raise StorageFailed("the engine is closed")
         if self.failed is not None:
             raise StorageFailed(f"writes are refused until the engine is opened again: {self.failed}")
-        # A trial encoding for an empty segment gives the length, and refuses records that fit nowhere.
+        # A trial encoding for an empty segment gives the length, and rejects records too large for any
+        # segment.
         try:
             length = len(encode(self._no_segment))
         except OverflowError as error:
@@ -267,8 +276,8 @@ class Appender:
             if self.has_usual_reserve:
                 # The disk may have been enlarged.
                 self.reserve_bytes = max(self.reserve_bytes, usual_reserve(self._log, self.segment_bytes_max))
-            room = max(segment_bytes_for(self._log, self.segment_bytes_max), DATA_START + length)
-            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=room)
+            capacity = max(segment_bytes_for(self._log, self.segment_bytes_max), DATA_START + length)
+            writer = self._writer = SegmentWriter.create(self._log, kind=LOG, room=capacity)
         if free is not None:
             self._set_limit(writer, writer.tail + length, free - length)
         return writer, encode(writer)
@@ -281,17 +290,18 @@ class Appender:
         self._set_limit(writer, writer.tail, self._log.free_bytes(1 << 62))
 
     def _set_limit(self, writer: SegmentWriter, tail: int, free: int) -> None:
-        # A check of the free space costs a system call. The next one is due when an eighth of it is used.
+        # A check of the free space costs a system call, so the next one is due only when an eighth of that
+        # space is used.
         writer.limit = min(writer.room, tail + max(0, free - self.reserve_bytes) // 8)
 
-    # Syncs and ends.
+    # Syncing, sealing and failure.
 
     def mark_synced(self, covered: Collection[SegmentWriter]) -> None:
-        """Note in the active segment how far it is durable, if a sync has covered it."""
+        """Append a sync mark to the active segment, if the finished sync has covered it."""
         active = self._writer
         if self.failed is None and isinstance(active, SegmentWriter) and active in covered:
             active.look_due = True
-            # Without a mark the next open would take rot in the last records for a torn write.
+            # Without a mark, the next open would mistake corruption of the last records for a torn write.
             try:
                 active.write_mark()
             except StorageFailed as failure:
@@ -302,12 +312,12 @@ class Appender:
         writer = self._writer
         if not isinstance(writer, SegmentWriter):
             return
-        made = writer.segment
-        made.end = made.size = writer.tail
-        # A LOG segment has every number from its first on, each in one record.
-        records = self._log.seq_next - made.header.seq_first
+        ended = writer.segment
+        ended.end = ended.size = writer.tail
+        # A LOG segment has exactly one record for each sequence number from its first on.
+        records = self._log.seq_next - ended.header.seq_first
         if records:
-            made.note(records, made.header.seq_first, self._log.seq_next - 1)
+            ended.note(records, ended.header.seq_first, self._log.seq_next - 1)
         self._writer = self._no_segment
         self._log.seal(writer)
 

@@ -1,8 +1,9 @@
-"""Keeps the event loop from waiting for the disk when a record is not in the page cache.
+"""Keeps the event loop from blocking on the disk when a record is not in the page cache.
 
-A read through a memory map blocks in a page fault if its page is cold. So each segment has a bitmap of the
-blocks that the page cache is known to have, and the index tests it before each read. Only a clear bit costs a
-system call. The bitmaps expire, because the system does not report evictions.
+A read through a memory map blocks in a page fault if its page is *cold*, that is, not cached. So each segment
+has a bitmap of the blocks that the page cache is known to have (``Residency``), and the index tests it before
+each read. Only a clear bit costs a system call, which probes a *window* of 64 blocks. The bitmaps expire,
+because the operating system does not report evictions.
 
 A caller that can repeat its read sets ``ColdReads.defers``. A read that meets cold records then raises
 ``ColdRead``, a thread fetches the records, and the caller tries again. Other callers block.
@@ -25,7 +26,7 @@ _Result = TypeVar("_Result")
 _Message = TypeVar("_Message")
 
 WAITS_MAX: Final = 16
-"""A request blocks after this many fetches, so it ends even if the page cache keeps none of them."""
+"""A request blocks after this many fetches, so it finishes even if the cache keeps no page."""
 _THREADS: Final = 16
 _QUEUED_MAX: Final = 1024
 _FETCH_BYTES_MAX: Final = 64 << 20
@@ -76,7 +77,7 @@ class Residency:
         return True
 
     def request(self, offset: int, length: int) -> None:
-        """Request a large range that counts as cached. After an eviction it would be read page by page."""
+        """Prefetch a large range that is marked cached. If evicted, it would fault in page by page."""
         self._reads.page_cache.load([self._view[offset : offset + length]], False)
 
     def read_ahead(self, offset: int, end: int) -> bool:
@@ -112,9 +113,9 @@ class ColdReads:
     No read is deferred before ``start``, or in an engine without memory maps.
 
     Args:
-        segments: Gives the residency of each segment.
+        segments: Returns the residency of each segment.
         check: ``Keydir.check_cached``.
-        paths: Gives the path of each segment, on any thread.
+        paths: Returns the path of each segment. It may be called on any thread.
     Attributes:
         defers: Reads raise ``ColdRead`` instead of waiting for the disk.
         missing: The cold data that the engine's current call has met.
@@ -166,7 +167,11 @@ class ColdReads:
     # For the engine.
 
     def admit_cold(self, span: _Span, digest: bytes) -> bool:
-        """Note a cold range, or request it for a reader that will block, so that a batch waits only once."""
+        """Handle a cold range, and return True if the reader may read it now.
+
+        For a reader that defers, the range is added to ``missing``. For one that blocks, it is prefetched, so
+        that a batch waits for the disk only once.
+        """
         if not (self.defers and self._compute):
             self.page_cache.load([span.view], False)
             return True
@@ -190,7 +195,7 @@ class ColdReads:
     # For readers.
 
     def require(self, digests: Buffer) -> None:
-        """Raise ``ColdRead`` if a read of some packed digests would. A bulk read trusts no bitmap."""
+        """Raise ``ColdRead`` if a read of these packed digests would. Bulk reads probe afresh."""
         for segment in self._segments() if len(memoryview(digests)) > _BULK_BYTES else ():
             segment.expire()
         self._check(digests)
@@ -240,9 +245,10 @@ class ColdReads:
     def defer_messages(
         self, cold: ColdRead, messages: Sequence[_Message], serve: Callable[[list[_Message]], None]
     ) -> None:
-        """Serve read-only messages of other nodes again, so that only those with cold records wait.
+        """Retry read-only messages of other nodes one by one, so that only those with cold records wait.
 
-        A saturated disk drops such a message. Its sender has a deadline, and other replicas.
+        If the disk is saturated, such a message is dropped. Its sender has a deadline, and can use other
+        replicas.
         """
         if len(messages) > 1:
             for message in messages:
@@ -270,7 +276,7 @@ class ColdReads:
             try:
                 done(None)
             except Exception:
-                # The other readers of this fetch must still go on.
+                # The callbacks of the other readers of this fetch must still run.
                 _logger.exception("a read failed after its fetch")
 
     def on_tick(self, now_ns: int, major_faults: int) -> None:

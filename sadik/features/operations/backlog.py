@@ -1,4 +1,4 @@
-"""The writes that this node still owes to each other site."""
+"""Cross-site replication lag: the writes that this node has not yet delivered to each other site."""
 
 from __future__ import annotations
 
@@ -10,7 +10,12 @@ from sadik.node.repair.hints import HintStore
 
 
 class Backlog(NamedTuple):
-    """The writes in flight to a site and the hints for it, one per replica, and the oldest one's age."""
+    """The replication backlog towards one site.
+
+    Attributes:
+        writes: The writes in flight to the site plus the hints for it, counted once per replica.
+        lag_ms: The age of the oldest of them.
+    """
 
     writes: int = 0
     lag_ms: int = 0
@@ -19,14 +24,16 @@ class Backlog(NamedTuple):
 def backlogs(batches: Batches, hints: HintStore, wall_ms: int) -> dict[str, Backlog]:
     """Return the backlog of each other site of the layout. Cost: O(requests in flight)."""
     view, now_ns = batches.view, batches.now_ns()
-    owed = [(owner, one.hints, wall_ms - one.oldest_ms) for owner, one in hints.owners().items()]
-    owed += [
-        (one.node, len(one.index) // 4, (now_ns - one.sent_ns) // 1_000_000)
-        for one in batches.quorums.asked.values()
-        if one.what in (quorum.WRITE, quorum.HINT)
+    unsent = [
+        (target, summary.hints, wall_ms - summary.oldest_ms) for target, summary in hints.owners().items()
     ]
-    found = dict.fromkeys(sorted(view.site_names[1:]), Backlog())
-    for node, writes, age_ms in owed:
-        if (site := view.layout.zones.get(node, "")) in found:
-            found[site] = Backlog(found[site].writes + writes, max(found[site].lag_ms, age_ms))
-    return found
+    unsent += [
+        (request.node, len(request.index) // 4, (now_ns - request.sent_ns) // 1_000_000)
+        for request in batches.quorums.asked.values()
+        if request.what in (quorum.WRITE, quorum.HINT)
+    ]
+    by_site = dict.fromkeys(sorted(view.site_names[1:]), Backlog())
+    for node, writes, age_ms in unsent:
+        if (site := view.layout.zones.get(node, "")) in by_site:
+            by_site[site] = Backlog(by_site[site].writes + writes, max(by_site[site].lag_ms, age_ms))
+    return by_site

@@ -1,4 +1,10 @@
-"""Changes of whole buckets that clients ask for: flushes, new properties, and removals."""
+"""Changes of whole buckets that clients ask for: flushes, new properties, and removals.
+
+``BucketChanges`` extends the core's ``PropertyChanges`` with the cases that need features. A flush goes to
+``keyspace/flushing.py``, or to the leaders of a strongly consistent bucket. A change of key placement or
+consistency mode, and a removal, run as a conversion (``features/conversions``). A change of N is first
+checked against the capacity of the new replicas (``capacity.py``).
+"""
 
 from __future__ import annotations
 
@@ -58,7 +64,7 @@ class BucketChanges(PropertyChanges):
     async def flush(self, buckets: Sequence[bytes]) -> None:
         """Hide everything that is in the buckets now, on every live node.
 
-        The buckets are flushed at the same time, so they share the syncs of the disks.
+        The buckets are flushed concurrently, so they share their fsyncs.
         """
         for one in buckets:
             await pauses.outlast_switch(self._buckets, one)
@@ -71,12 +77,14 @@ class BucketChanges(PropertyChanges):
         if not failures:
             return
         done = len(buckets) - len(failures)
-        # A failure that may have hidden something is reported first, because other errors say that nothing
-        # has happened.
-        worst = max(failures, key=lambda one: not isinstance(one, SadikError) or _may_be_done(one))
+        # Prefer to report a failure whose flush may have been applied, because the other errors tell the
+        # client that nothing has happened.
+        worst = max(
+            failures, key=lambda failure: not isinstance(failure, SadikError) or _may_be_done(failure)
+        )
         if done and isinstance(worst, SadikError):
-            why = str(worst).removesuffix(f"; {NOTHING_DONE}")
-            text = f"{why}; {done} of {len(buckets)} buckets are flushed"
+            reason = str(worst).removesuffix(f"; {NOTHING_DONE}")
+            text = f"{reason}; {done} of {len(buckets)} buckets are flushed"
             raise Unavailable(text, maybe_applied=True) from worst
         raise worst
 
@@ -90,8 +98,8 @@ class BucketChanges(PropertyChanges):
     async def _apply(self, bucket: bytes, change: PropertyChange) -> None:
         """Apply a change of properties, like the base class.
 
-        If the keys get other digests or another protocol, the bucket is converted before this returns
-        (``features/conversions``).
+        If the change gives the keys other digests or another consistency mode, the bucket is converted before
+        this returns (``features/conversions``).
 
         Raises:
             InvalidRequest: This node lacks the resolver.
@@ -119,8 +127,8 @@ class BucketChanges(PropertyChanges):
         name, before = bucket.name, bucket.properties
         if n != before.n and self._members.view.layout.is_settled:
             usages, after = await self._usages_of(name), msgspec.structs.replace(before, n=n)
-            if found := bucket_shortages(self._members.view, usages, before, after, is_copy=False):
-                raise LimitReached(f"for n={n}, {found[0]}; {NOTHING_DONE}")
+            if shortages := bucket_shortages(self._members.view, usages, before, after, is_copy=False):
+                raise LimitReached(f"for n={n}, {shortages[0]}; {NOTHING_DONE}")
         return await super()._resize(bucket, n)
 
     async def _store_change(self, bucket: bytes, change: PropertyChange) -> None:
@@ -143,7 +151,7 @@ class BucketChanges(PropertyChanges):
         if bucket.startswith(SPARE_PREFIX):
             await self._conversions.remove_unused(bucket)
             return True
-        if any(one.bucket == bucket for one in self._members.view.layout.resized):
+        if any(resized.bucket == bucket for resized in self._members.view.layout.resized):
             raise InvalidRequest(
                 f"n of this bucket is becoming {known.properties.n}: wait until that is done"
             )
@@ -160,14 +168,14 @@ class BucketChanges(PropertyChanges):
             if not 0 <= properties.partition < (count := 1 << view.partition_bits):
                 raise InvalidRequest(f"partition must be 0 to {count - 1}, not {properties.partition}")
             return properties
-        others = [one.properties for name, one in self._buckets.together.items() if name != bucket]
+        others = [other.properties for name, other in self._buckets.together.items() if name != bucket]
         partition = _least_used(view, properties, others)
         return msgspec.structs.replace(properties, partition=partition)
 
     def _check_conversion(self, bucket: bytes, *, becomes_exact: bool = False, removes: bool = False) -> None:
         refuse_spare(bucket)
         self._conversions.check(bucket, removes=removes)
-        if becomes_exact and sum(one.is_exact for one in self._buckets.by_name.values()) >= BUCKETS_MAX:
+        if becomes_exact and sum(other.is_exact for other in self._buckets.by_name.values()) >= BUCKETS_MAX:
             raise LimitReached(f"a cluster has at most {BUCKETS_MAX} exact buckets")
 
 
@@ -180,10 +188,11 @@ def _may_be_done(failure: BaseException) -> bool:
 
 
 def _least_used(view: View, properties: BucketProperties, others: Iterable[BucketProperties]) -> int:
-    """Choose the partition for a bucket with ``together``, given the other buckets with that property.
+    """Choose the partition for a ``together`` bucket, given the other buckets with that property.
 
-    Its first replica coordinates the fewest of them, and then its replicas hold the fewest. Both counts are
-    relative to a node's share of the partitions, so a larger node gets more.
+    Prefers the partition whose first replica coordinates the fewest of these buckets, and then the one whose
+    replicas hold the fewest. Both counts are relative to a node's share of the partitions, so a larger node
+    gets more buckets.
     """
     nodes, primaries = len(view.nodes), view.targets(properties.n).primaries
     if not primaries.size:

@@ -22,12 +22,12 @@ def count_like(buckets: BucketRegistry, name: bytes) -> int:
 
 
 def keys_by_copies(buckets: BucketRegistry, engine: Engine) -> dict[Copies, int]:
-    """Keys stored here, by the N of their buckets. Cost: O(buckets)."""
-    found: dict[Copies, int] = {}
+    """Return the number of keys stored on this node, by the N of their buckets. Cost: O(buckets)."""
+    keys_by_n: dict[Copies, int] = {}
     for bucket in buckets.by_name.values():
         n = bucket.properties.n
-        found[n] = found.get(n, 0) + engine.count(bucket.space)
-    return found
+        keys_by_n[n] = keys_by_n.get(n, 0) + engine.count(bucket.space)
+    return keys_by_n
 
 
 def _kind_of(bucket: Bucket) -> BucketProperties:

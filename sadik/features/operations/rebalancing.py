@@ -1,4 +1,9 @@
-"""The progress of a move in the whole cluster, which is gathered from all nodes on request."""
+"""Cluster-wide rebalancing progress, which is gathered from all nodes on request.
+
+``administration.py`` calls ``MoveOverview``, which sends each member a MOVES request. A node's reply is
+called its *part*. It also reports the node's memory and disk usage, for capacity checks. The rebalancing
+itself is in ``node/rebalancing``.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +24,15 @@ from sadik.node.rebalancing.statistics import MoveStatistics
 from sadik.node.room import Amount, Usage
 
 _ASSUMED_BYTES_PER_SECOND: Final = 5 << 20
-"""The assumed rate of a move until one is measured: that of a small node with clients."""
+"""The assumed rebalancing rate until one is measured: that of a small node under client load."""
 
 
 class MovesRequest(Packed, frozen=True):
-    """MOVES: asks for a node's progress.
+    """MOVES: asks a node for its rebalancing progress.
 
     Attributes:
-        bytes_per_second_max: Sets its limit, unless it is None.
-        buckets: The buckets whose data it should measure.
+        bytes_per_second_max: Sets the node's rate limit for rebalancing, unless it is None.
+        buckets: The buckets whose data the node should measure.
     """
 
     bytes_per_second_max: int | None = None
@@ -35,7 +40,7 @@ class MovesRequest(Packed, frozen=True):
 
 
 class MoveOverview:
-    """Gathers the progress of a move from all nodes, and reports that of this node."""
+    """Gathers the rebalancing progress of all nodes, and reports that of this node."""
 
     def __init__(
         self,
@@ -67,7 +72,7 @@ class MoveOverview:
         return replies_in(await self._endpoint.ask_all(nodes, MovesRequest(buckets=tuple(buckets))))
 
     async def usages_of(self, bucket: bytes) -> dict[NodeId, Usage]:
-        """The usage of each member with only one bucket's data. Omits older versions and silent nodes."""
+        """Return each member's usage, counting only one bucket. Omits older versions and silent nodes."""
         return {
             node: part.usage._replace(held=part.buckets[bucket])
             for node, part in (await self.parts([bucket])).items()
@@ -75,17 +80,17 @@ class MoveOverview:
         }
 
     async def document(self) -> dict[str, Any]:
-        """The JSON document of the current or last move, with an entry for each node."""
+        """Return the JSON document of the current or last rebalancing, with an entry for each node."""
         return await self._ask(MovesRequest())
 
     async def limit(self, bytes_per_second: int) -> dict[str, Any]:
-        """Limit the rate of moves on every node until its restart; 0 means no limit.
+        """Limit the rate of rebalancing on every node until its restart; 0 means no limit.
 
         Raises:
-            Unavailable: Some node could not be told.
+            Unavailable: Some node could not be reached.
         """
         document = await self._ask(MovesRequest(bytes_per_second))
-        missed = [one["node"] for one in document["nodes"] if not one["up"]]
+        missed = [entry["node"] for entry in document["nodes"] if not entry["up"]]
         if missed:
             raise Unavailable(f"all nodes have the limit but {', '.join(missed)}", maybe_applied=True)
         return document
@@ -102,17 +107,19 @@ class MoveOverview:
         return self.document_of({node: parts.get(node) for node in nodes})
 
     def document_of(self, answers: Mapping[NodeId, MoveStatistics | None]) -> dict[str, Any]:
-        """Make the JSON document of a move from the nodes' answers. None stands for a silent node."""
+        """Build the JSON document from the nodes' answers. None stands for a node that did not answer."""
         layout = self._members.state.layout
         parts = [part for part in answers.values() if part is not None]
-        copying = max((part.bytes_per_second for part in parts), default=0)
+        fastest_rate = max((part.bytes_per_second for part in parts), default=0)
         limit = self._moves.bytes_per_second_max
-        if copying and not limit:
-            self._bytes_per_second = copying
-        left = max((part.bytes_total - part.bytes for part in parts), default=0)
+        if fastest_rate and not limit:
+            self._bytes_per_second = fastest_rate
+        bytes_left = max((part.bytes_total - part.bytes for part in parts), default=0)
         is_moving = not layout.is_settled
-        # The node that fetches knows why nothing comes; the others wait for that node.
-        waits = self._moves.waits or next((part.error for part in parts if part.error and not copying), "")
+        # Only a node that is fetching data knows why it is stalled. The others just wait for that node.
+        waits = self._moves.waits or next(
+            (part.error for part in parts if part.error and not fastest_rate), ""
+        )
         return {
             "version": layout.version,
             "base_version": layout.before.version if layout.before is not None else layout.version,
@@ -125,10 +132,10 @@ class MoveOverview:
             "bytes": sum(part.bytes for part in parts),
             "bytes_total": sum(part.bytes_total for part in parts),
             "bytes_per_second": sum(part.bytes_per_second for part in parts),
-            "left_ms": 1000 * left // copying if is_moving and copying else None,
+            "left_ms": 1000 * bytes_left // fastest_rate if is_moving and fastest_rate else None,
             "bytes_per_second_max": limit,
             "work": [
-                {"node": node, **one._asdict()} for node, part in answers.items() if part for one in part.work
+                {"node": node, **job._asdict()} for node, part in answers.items() if part for job in part.work
             ],
             "nodes": whole_nodes.moves(
                 [

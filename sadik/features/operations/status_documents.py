@@ -1,4 +1,8 @@
-"""Status of a node and layout of its cluster, as documents of plain values."""
+"""Builds the JSON documents of a node's status and of the cluster layout.
+
+Operators get ``status`` and ``layout``. ``client_layout`` is for clients that route each request directly to
+a replica of its key.
+"""
 
 from __future__ import annotations
 
@@ -60,12 +64,14 @@ class StatusDocuments:
         }
 
     def _least_write_quorum(self) -> int:
-        """The fewest nodes that have an acknowledged write, unless the request has lowered W."""
+        """Return the lowest W of any bucket: the fewest copies of a write that uses its bucket's W."""
         view, kinds = self._node.members.view, {DEFAULTS, *self._node.buckets.kinds()}
-        return min(quorum_sizes_of(one, None, view.effective_n(one.n)).write for one in kinds)
+        return min(
+            quorum_sizes_of(properties, None, view.effective_n(properties.n)).write for properties in kinds
+        )
 
     def layout(self) -> dict[str, Any]:
-        """The layout: owners of each partition, their addresses, staged changes."""
+        """Return the layout: the replicas of each partition, their addresses, and the staged changes."""
         document, layout = self._node.members.state.as_document(), self._node.members.state.layout.by_node
         if layout.placement.name == tokens.NAME:
             counts = tokens.token_counts(layout.nodes, layout.placement.vnodes)
@@ -84,17 +90,24 @@ class StatusDocuments:
         return document
 
     def client_layout_tag(self, bucket: bytes) -> str:
-        """A cheap fingerprint of ``client_layout``, which is equal at the nodes of a site that agree."""
-        found, routes = self._node.buckets.get(bucket), self._node.batches.routes
+        """Return a cheap fingerprint of ``client_layout``. Nodes of a site that agree have the same one."""
+        bucket_state, routes = self._node.buckets.get(bucket), self._node.batches.routes
         view = routes.view
-        unfit = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
-        inputs = self._node.identity.cluster_id, view.layout.mark, view.site_names[:1], found.properties
-        return digest.digest(repr((inputs, sorted(unfit), sorted(routes.lagging(found)))).encode())[:8].hex()
+        down = {node for node, is_up in zip(view.nodes, view.up, strict=True) if not is_up}
+        inputs = (
+            self._node.identity.cluster_id,
+            view.layout.mark,
+            view.site_names[:1],
+            bucket_state.properties,
+        )
+        return digest.digest(repr((inputs, sorted(down), sorted(routes.lagging(bucket_state)))).encode())[
+            :8
+        ].hex()
 
     def client_layout(self, bucket: bytes) -> dict[str, Any]:
-        """The layout by which clients find a key's primaries. During a move it is the one for reads."""
-        found, routes = self._node.buckets.get(bucket), self._node.batches.routes
-        properties, view = found.properties, routes.view
+        """Return the layout that clients route by. During rebalancing it is the layout for reads."""
+        bucket_state, routes = self._node.buckets.get(bucket), self._node.batches.routes
+        properties, view = bucket_state.properties, routes.view
         document = self._described(view.layout.reading.as_document(), self._node.members.members())
         nodes = [{name: node[name] for name in ("node", "resp", "up")} for node in document["nodes"]]
         numbers, has_sites = (
@@ -104,9 +117,9 @@ class StatusDocuments:
         for name, site in zip(view.nodes, view.sites, strict=True):
             if name in numbers and has_sites:
                 nodes[numbers[name]]["site"] = view.site_names[site]
-            if name in numbers and name in routes.of(found).avoided:
+            if name in numbers and name in routes.of(bucket_state).avoided:
                 nodes[numbers[name]]["demoted"] = True
-        is_local = "local" in (properties.r, properties.w) and not (properties.home or found.is_exact)
+        is_local = "local" in (properties.r, properties.w) and not (properties.home or bucket_state.is_exact)
         return {
             "cluster_id": self._node.identity.cluster_id,
             "version": document["version"],
@@ -116,7 +129,7 @@ class StatusDocuments:
             "width": document["width"],
             "nodes": nodes,
             "assignment": document["assignment"],
-            "preferred": routes.client_replicas(found),
+            "preferred": routes.client_replicas(bucket_state),
             **({"site": view.site_names[0], "local": is_local} if has_sites else {}),
             "placement": "slots" if properties.slots else "tags" if properties.tags else "digests",
             **({"partition": properties.partition} if properties.together else {}),
@@ -127,9 +140,9 @@ class StatusDocuments:
         }
 
     def expiring(self, bucket: bytes) -> int:
-        """The number of a bucket's keys with a time to live, as of the last round of garbage collection."""
+        """Return the number of a bucket's keys with a TTL, as of the last garbage collection round."""
         return self._node.collector.expiring.get(bucket, 0)
 
     def expired(self) -> int:
-        """Keys that were removed here because their time to live had passed."""
+        """Return the number of keys that this node has removed because their TTL had elapsed."""
         return self._node.collector.expired

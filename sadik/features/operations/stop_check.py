@@ -1,14 +1,17 @@
 """Checks whether stopping a node would cost some bucket its quorum in some partition.
 
-Only a quorum that the stop makes worse counts:
+``Administration.can_stop`` calls ``losses``, for example during a rolling restart. For each partition, each
+requirement below is evaluated before and after the stop. It counts as a loss only if it is unmet afterwards,
+and the stop makes it worse.
 
 * **Requests** are counted as the coordinator counts them. Live fallbacks replace primaries that are down, and
-  during a move a write also needs its quorum among the new replicas.
+  during rebalancing a write also needs its quorum among the new replicas.
 * **Copies.** A replica that is still catching up answers, but lacks acknowledged writes. As many up-to-date
   replicas must remain as a request needs, but at most N - 1. The stopping node counts as up to date.
 * **Sites.** With ``each``, every site must keep a majority. With ``local``, it must keep half of its replicas
   up to date, because a witness completes the quorum. A site with one replica is served by another site.
-* **Exact buckets** need a majority of their primaries. A replica that cannot confirm writes does not count.
+* **Strongly consistent buckets** need a majority of their primaries. A replica that cannot confirm writes
+  does not count.
 * **Links.** Each remaining node must keep these quorums among the nodes that it has a working link to.
 * **Concurrent stops.** Other nodes that are about to stop (``stop_claims.py``) count as stopping with it.
 
@@ -36,7 +39,7 @@ from sadik.node.quorums.sizes import quorum_sizes_of
 _Counts = npt.NDArray[np.int64]
 _NO_NODE: Final = NodeId("")
 _REPORT_AGE_MAX_MS: Final = 3000
-"""The greatest age of a report in the overview."""
+"""The maximum age of a node's report in the overview."""
 
 
 class UnsafeStop(Unavailable):
@@ -67,7 +70,7 @@ class _Quorum(NamedTuple):
 def absences(
     members: Iterable[Mapping[str, Any]], overview: Mapping[str, Any], extra_ms: int = 0
 ) -> tuple[dict[NodeId, str], dict[NodeId, str]]:
-    """Nodes that take no part in quorums, and those that lack acknowledged writes, each with the reason.
+    """Return the nodes that cannot join quorums, and those that lack acknowledged writes, with reasons.
 
     Args:
         members: The present state of each process.
@@ -77,9 +80,11 @@ def absences(
     down: dict[NodeId, str] = {}
     behind: dict[NodeId, str] = {}
     reports = {
-        one["node"]: one["report"] for one in whole_nodes.processes(overview["nodes"]) if one["report"]
+        process["node"]: process["report"]
+        for process in whole_nodes.processes(overview["nodes"])
+        if process["report"]
     }
-    kept = {node_of(owner["owner"]) for report in reports.values() for owner in report["hints"]["owners"]}
+    hinted = {node_of(owner["owner"]) for report in reports.values() for owner in report["hints"]["owners"]}
     for member in members:
         name = member["node"]
         report = reports.get(name)
@@ -89,7 +94,7 @@ def absences(
             down[name] = f"{name} has not reported yet"
         elif not report["status"]["writable"]:
             down[name] = f"{name} refuses writes"
-        elif node_of(name) in kept:
+        elif node_of(name) in hinted:
             behind[name] = f"{name} is being sent what it has missed"
         elif not report["repair"].get("complete", True):
             behind[name] = f"{name} has lost data, which the other replicas are bringing back"
@@ -100,17 +105,17 @@ def absences(
 
 
 def non_voters(overview: Mapping[str, Any]) -> dict[NodeId, str]:
-    """Nodes that cannot confirm writes in some of their exact partitions, each with the reason."""
+    """Return the nodes that cannot confirm writes in a strongly consistent partition, with reasons."""
     return {
-        one["node"]: f"{one['node']} is not up to date in an exact bucket"
-        for one in whole_nodes.processes(overview["nodes"])
-        if one["report"] and one["report"].get("exact", {}).get("behind")
+        process["node"]: f"{process['node']} is not up to date in an exact bucket"
+        for process in whole_nodes.processes(overview["nodes"])
+        if process["report"] and process["report"].get("exact", {}).get("behind")
     }
 
 
 def terminating_nodes(overview: Mapping[str, Any]) -> set[NodeId]:
     """The nodes whose stop hooks have announced that they will be stopped."""
-    return {one["node"] for one in overview["nodes"] if (one["report"] or {}).get("is_terminating")}
+    return {node["node"] for node in overview["nodes"] if (node["report"] or {}).get("is_terminating")}
 
 
 def losses(
@@ -125,14 +130,14 @@ def losses(
     also_stopping: Collection[NodeId] = (),
     only_temporary: bool = False,
 ) -> Iterator[tuple[bytes, str]]:
-    """Yield each bucket that would lose a quorum if ``node`` stopped, with a text on the remainder.
+    """Yield each bucket that would lose a quorum if ``node`` stopped, with a description of the loss.
 
     Args:
-        node: A node with all its processes, or one further process.
-        up: Nodes that can be reached, ``node`` too if it runs.
+        node: A node with all its processes, or one of its additional processes.
+        up: The nodes that can be reached, including ``node`` if it is running.
         behind: Nodes that lack acknowledged writes.
         buckets: Names and properties. A name matters only where the layout changes the bucket's N.
-        not_voting: Further nodes that lack writes of exact buckets.
+        not_voting: Further nodes that lack writes of strongly consistent buckets.
         broken: The two ends of each link that is down or refused.
         also_stopping: Other processes that stop at the same time. They matter only if ``node`` is up.
         only_temporary: Leave out the permanent losses.
@@ -153,7 +158,11 @@ def losses(
     behind, not_voting = {*behind} - stopping, {*not_voting} - stopping
     for nodes in dict.fromkeys([frozenset(up), *reachable]):
         for bucket, quorums in _quorums(gone, layout, nodes, behind, [*unharmed.items()], not_voting):
-            best = [one.after for one in at_best[bucket]] if only_temporary else [None] * len(quorums)
+            best = (
+                [requirement.after for requirement in at_best[bucket]]
+                if only_temporary
+                else [None] * len(quorums)
+            )
             if reason := next(filter(None, map(_describe_loss, quorums, best)), ""):
                 del unharmed[bucket]
                 yield bucket, reason
@@ -168,22 +177,23 @@ def _quorums(
     not_voting: Collection[NodeId] = (),
 ) -> Iterator[tuple[bytes, list[_Quorum]]]:
     """Yield the requirements of each bucket, for a node that reaches exactly the nodes ``up``."""
-    now, then = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
-    of_plain, of_exact = (
-        [_up_to_date(view, lacking) for view in (now, then)] for lacking in (behind, {*behind, *not_voting})
+    view_before, view_after = (View(0, layout, _NO_NODE, nodes) for nodes in ({*up}, {*up} - stopping))
+    up_to_date_eventual, of_exact = (
+        [_up_to_date(view, lacking) for view in (view_before, view_after)]
+        for lacking in (behind, {*behind, *not_voting})
     )
     for name, properties in buckets:
-        whole_now, whole_then = of_exact if properties.consistent else of_plain
-        before, after = now.targets(properties.n, name), then.targets(properties.n, name)
+        current_before, current_after = of_exact if properties.consistent else up_to_date_eventual
+        before, after = view_before.targets(properties.n, name), view_after.targets(properties.n, name)
         if not after.n:
             continue
         quorum_sizes = quorum_sizes_of(properties, None, after.n)
-        needs, sites = (quorum_sizes.r, quorum_sizes.w), len(set(now.sites))
+        needs, sites = (quorum_sizes.r, quorum_sizes.w), len(set(view_before.sites))
         by_name = {quorum.LOCAL: int(_by_site(after, True).max()) // 2 + 1, quorum.EACH: after.n // 2 + 1}
-        most = max(by_name.get(need, need) for need in needs)
-        copies = whole_now[before.primaries].sum(axis=1), whole_then[after.primaries].sum(axis=1)
-        found = [
-            _Quorum(_answering(before), _answering(after), most, "live replica"),
+        replicas_needed = max(by_name.get(need, need) for need in needs)
+        copies = current_before[before.primaries].sum(axis=1), current_after[after.primaries].sum(axis=1)
+        requirements = [
+            _Quorum(_answering(before), _answering(after), replicas_needed, "live replica"),
             _Quorum(
                 _live(before), _live(after), max(quorum_sizes.pr, quorum_sizes.pw), "live primary replica"
             ),
@@ -194,34 +204,35 @@ def _quorums(
                 "answering site",
             ),
             _Quorum(
-                _sites_with_half(before, whole_now),
-                _sites_with_half(after, whole_then),
+                _sites_with_half(before, current_before),
+                _sites_with_half(after, current_after),
                 sites * (quorum.LOCAL in needs and sites > 1),
                 "up-to-date site",
             ),
-            _Quorum(*copies, max(1, min(most, after.n - 1)), "up-to-date replica"),
+            _Quorum(*copies, max(1, min(replicas_needed, after.n - 1)), "up-to-date replica"),
         ]
         if before.also and after.also:
             quorum_sizes = quorum_sizes_of(properties, None, after.also.n)
-            found += [
+            requirements += [
                 _Quorum(_answering(before.also), _answering(after.also), quorum_sizes.w, "live new replica"),
                 _Quorum(_live(before.also), _live(after.also), quorum_sizes.pw, "live new primary replica"),
             ]
-        yield name, found
+        yield name, requirements
 
 
 def _up_to_date(view: View, lacking: Collection[NodeId]) -> npt.NDArray[np.bool_]:
-    """By the number of a node, whether it is up and has all writes."""
+    """Return a mask, by node number, of the nodes that are up and have all writes."""
     return np.array([is_up and name not in lacking for name, is_up in zip(view.nodes, view.up, strict=True)])
 
 
 def _answering(targets: Targets) -> _Counts:
+    """Return by partition the number of nodes that would answer, including fallbacks."""
     count: _Counts = (selection.reachable(targets) != NOBODY).sum(axis=1)
     return count
 
 
 def _by_site(targets: Targets, is_counted: selection.Mask | bool) -> _Counts:
-    """By site and partition, the number of primaries whose places are counted."""
+    """Return by site and partition the number of primaries for which ``is_counted`` is true."""
     held = selection.sites_of(targets, targets.primaries)
     return np.array([((held == site) & is_counted).sum(axis=1) for site in set(targets.sites)])
 
@@ -229,17 +240,17 @@ def _by_site(targets: Targets, is_counted: selection.Mask | bool) -> _Counts:
 def _sites_with_majority(targets: Targets) -> _Counts:
     """By partition, the number of sites that have a live majority of their replicas, or no replica."""
     held, answering = (
-        selection.sites_of(targets, one) for one in (targets.primaries, selection.reachable(targets))
+        selection.sites_of(targets, nodes) for nodes in (targets.primaries, selection.reachable(targets))
     )
     copies = _by_site(targets, True)
     count: _Counts = (_by_site(targets, held == answering) >= copies // 2 + (copies > 0)).sum(axis=0)
     return count
 
 
-def _sites_with_half(targets: Targets, is_whole: selection.Mask) -> _Counts:
+def _sites_with_half(targets: Targets, is_up_to_date: selection.Mask) -> _Counts:
     """By partition, the number of sites with half of their primaries up to date, or with at most one."""
     copies = _by_site(targets, True)
-    count: _Counts = ((2 * _by_site(targets, is_whole[targets.primaries]) >= copies) | (copies < 2)).sum(
+    count: _Counts = ((2 * _by_site(targets, is_up_to_date[targets.primaries]) >= copies) | (copies < 2)).sum(
         axis=0
     )
     return count

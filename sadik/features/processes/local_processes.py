@@ -1,4 +1,9 @@
-"""Orders of an operator that other processes of this node carry out, such as a repair."""
+"""Remote calls between the processes of one node, for operator commands such as a repair.
+
+An operator's request reaches one process, which must pass it on to the others. Each process registers
+handlers by name (``serve``), and a PROCESS request names a handler and its arguments. Only processes of the
+same node may call them.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,8 @@ class LocalProcesses:
         self._peers = peers
         self._timeout_ms = timeout_ms
         self._handlers: dict[str, Callable[..., Any]] = {}
-        # The first process asks other nodes for a commit: for their votes, and then by gossip.
+        # The timeout allows for a layout commit, in which the first process asks other nodes for their votes,
+        # and then gossips with them.
         self._endpoint: Endpoint[ProcessRequest, tuple[Any]] = Endpoint(
             peers,
             Kind.PROCESS,
@@ -49,7 +55,7 @@ class LocalProcesses:
         )
 
     def names(self) -> list[NodeId]:
-        """The other processes that are members, by number."""
+        """Return the other processes of this node that are members, sorted by process number."""
         node = node_of(self.me)
         others = (name for name in self._members.present() - {self.me} if node_of(name) == node)
         return sorted(others, key=process_number)
@@ -62,19 +68,19 @@ class LocalProcesses:
         self._handlers[name] = handler
 
     async def ask(self, name: str, *arguments: object, wait_ms: int = 0) -> list[Any]:
-        """Give all other processes an order; returns their results.
+        """Run a command on all other processes of this node, and return their results.
 
         Args:
-            wait_ms: How long the order itself may take.
+            wait_ms: How long the command itself may take.
         Raises:
-            Unavailable: A process is down. No other process has got the order then.
+            Unavailable: A process is down. The command is then sent to no process.
             SadikError: The error of a process.
         """
         names = self.names()
         if down := [other for other in names if not self._peers.is_up(other)]:
             raise Unavailable(f"process {', '.join(down)} of this node is down")
-        order = ProcessRequest(name, arguments)
-        outcomes = await self._endpoint.ask_all(names, order, timeout_ms=self._timeout_ms + wait_ms)
+        request = ProcessRequest(name, arguments)
+        outcomes = await self._endpoint.ask_all(names, request, timeout_ms=self._timeout_ms + wait_ms)
         return [result for (result,) in all_replies(outcomes).values()]
 
     async def ask_live(self, name: str, *arguments: object) -> list[Any]:
@@ -83,21 +89,21 @@ class LocalProcesses:
         return [result for (result,) in replies_in(outcomes).values()]
 
     async def at_first(self, name: str, *arguments: object, wait_ms: int = 0) -> Any:
-        """Let the first process carry out an order, or this one while the first is down; returns the result.
+        """Run a command on the first process, or here while the first is down, and return the result.
 
         Raises:
-            SadikError: The error of the order, or of the link.
+            SadikError: The error of the command, or of the connection.
         """
-        first, order = node_of(self.me), ProcessRequest(name, arguments)
+        first, request = node_of(self.me), ProcessRequest(name, arguments)
         if first == self.me or not self._peers.is_up(first):
-            return await self._carry_out(order)
-        return (await self._endpoint.call(first, order, timeout_ms=self._timeout_ms + wait_ms))[0]
+            return await self._carry_out(request)
+        return (await self._endpoint.call(first, request, timeout_ms=self._timeout_ms + wait_ms))[0]
 
-    async def _answer(self, sender: NodeId, order: ProcessRequest) -> tuple[Any]:
-        if node_of(sender) != node_of(self.me) or order.name not in self._handlers:
-            raise InvalidRequest(f"{self.me} takes no order {order.name[:40]!r} from {sender}")
-        return (await self._carry_out(order),)
+    async def _answer(self, sender: NodeId, request: ProcessRequest) -> tuple[Any]:
+        if node_of(sender) != node_of(self.me) or request.name not in self._handlers:
+            raise InvalidRequest(f"{self.me} takes no order {request.name[:40]!r} from {sender}")
+        return (await self._carry_out(request),)
 
-    async def _carry_out(self, order: ProcessRequest) -> Any:
-        result = self._handlers[order.name](*order.arguments)
+    async def _carry_out(self, request: ProcessRequest) -> Any:
+        result = self._handlers[request.name](*request.arguments)
         return await result if inspect.isawaitable(result) else result

@@ -1,8 +1,8 @@
 """The data directory of a node with several processes.
 
 The first process uses the directory itself, so the directory of a node with one process needs no conversion.
-Each further process has a data directory of its own inside, such as ``process-2``. The file ``PROCESSES``
-lists these directories, so that a lost one is never taken for a new one.
+Each additional process has a data directory of its own inside, such as ``process-2``. The file ``PROCESSES``
+lists these directories, so that a lost one is never mistaken for a new one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from sadik.storage.segment_file import replace_file
 FORMAT: Final = 1
 FILE_NAME: Final = "PROCESSES"
 LOCK_NAME: Final = "LOCK-processes"
-"""The supervisor holds this lock. The first process holds ``LOCK``, but not while it is started again."""
+"""The supervisor holds this lock. The first process holds ``LOCK``, but not during its restart."""
 
 _DIRECTORY: Final = re.compile(r"process-([2-9]|[1-9][0-9])")
 
@@ -33,8 +33,8 @@ class ProcessesRecord(msgspec.Struct, frozen=True):
     """The content of ``PROCESSES``.
 
     Attributes:
-        processes: The number that the operator has asked for last.
-        directories: Numbers of the further processes whose directories may hold data.
+        processes: The number of processes that the operator last asked for.
+        directories: The numbers of the additional processes whose directories may hold data.
     """
 
     format: int
@@ -48,20 +48,18 @@ def directory_of(root: str, number: int) -> str:
 
 
 def found_in(files: Files, root: str) -> list[int]:
-    """Numbers of the further processes that have a directory, ascending."""
+    """Return the numbers of the additional processes that have a directory, in ascending order."""
     matches = map(_DIRECTORY.fullmatch, files.names(root))
     return sorted(int(match[1]) for match in matches if match and int(match[1]) <= PROCESSES_MAX)
 
 
 def has_identity(files: Files, directory: str, engine: str) -> bool:
     """Whether a directory has an identity record, or the copy of one."""
-    return any(
-        files.exists(f"{place}/{identity.FILE_NAME}") for place in (directory, f"{directory}/{engine}")
-    )
+    return any(files.exists(f"{path}/{identity.FILE_NAME}") for path in (directory, f"{directory}/{engine}"))
 
 
 def read(files: Files, root: str) -> ProcessesRecord | None:
-    """The record of a directory; None if there is none.
+    """Return the ``PROCESSES`` record of a data directory; None if there is none.
 
     Raises:
         WrongFormat: The record is damaged, or has a newer format.

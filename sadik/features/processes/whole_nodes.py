@@ -1,6 +1,7 @@
-"""Folds the documents of a node's processes into one document, because an operator deals with whole nodes.
+"""Merges the JSON documents of a node's processes into one, because operators deal with whole nodes.
 
-The document of a node with one process stays as it is.
+Each function merges one kind of document, and ``parts`` are the documents of the single processes. The
+document of a node with one process stays as it is.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ def by_node(entries: Iterable[Mapping[str, Any]], key: str = "node") -> dict[Nod
 
 
 def sums(parts: Parts, names: Iterable[str]) -> Document:
-    """The sum of each named figure that all parts have."""
-    return {name: sum(one[name] for one in parts) for name in names if all(name in one for one in parts)}
+    """Return the sum of each named field that all parts have."""
+    return {name: sum(part[name] for part in parts) for name in names if all(name in one for one in parts)}
 
 
 def members(entries: Parts) -> list[Document]:
@@ -45,32 +46,35 @@ def members(entries: Parts) -> list[Document]:
     A node is alive if all its processes are, and suspect if some are. Its addresses for clients are those
     that its processes share.
     """
-    found = []
+    nodes = []
     for node, group in by_node(entries).items():
-        present = [one for one in group if one["state"] != "left"] or group[:1]
+        present = [process for process in group if process["state"] != "left"] or group[:1]
         if len(present) == 1 and present[0]["node"] == node:
-            found.append(dict(present[0]))
+            nodes.append(dict(present[0]))
             continue
-        states = {one["state"] for one in present}
-        # A process that is down may have the addresses of an earlier start.
-        telling = sorted(
-            (one for one in present if "shared_resp" in one), key=lambda one: one["state"] != "alive"
+        states = {process["state"] for process in present}
+        # Prefer a live process, because one that is down may have the addresses of an earlier start.
+        with_addresses = sorted(
+            (process for process in present if "shared_resp" in process),
+            key=lambda one: one["state"] != "alive",
         )
-        shared = {name: one[f"shared_{name}"] for one in telling[:1] for name in ("resp", "http")}
-        reasons = [one["passed_over"] for one in present if "passed_over" in one]
-        found.append(
+        shared = {
+            name: process[f"shared_{name}"] for process in with_addresses[:1] for name in ("resp", "http")
+        }
+        reasons = [process["passed_over"] for process in present if "passed_over" in process]
+        nodes.append(
             {
                 **present[0],
                 **shared,
                 **({"passed_over": reasons[0]} if reasons else {}),
                 "node": node,
                 "state": present[0]["state"] if len(states) == 1 else "suspect",
-                "in_layout": any(one["in_layout"] for one in present),
-                "since_ms": max(one["since_ms"] for one in present),
+                "in_layout": any(process["in_layout"] for process in present),
+                "since_ms": max(process["since_ms"] for process in present),
                 "processes": present,
             }
         )
-    return found
+    return nodes
 
 
 def processes(entries: Parts) -> list[Mapping[str, Any]]:
@@ -80,49 +84,53 @@ def processes(entries: Parts) -> list[Mapping[str, Any]]:
 
 def status(parts: Parts) -> Document:
     """The status of a node. Its ``processes`` counts those that have answered."""
-    first = min(parts, key=lambda one: process_number(one["node"]))
+    first = min(parts, key=lambda part: process_number(part["node"]))
     return {
         **first,
         **sums(parts, _STATUS_SUMS),
         "node": node_of(first["node"]),
-        "live_members": min(one["live_members"] for one in parts),
-        "in_layout": any(one["in_layout"] for one in parts),
-        "writable": all(one["writable"] for one in parts),
-        "ready": all(one["ready"] for one in parts),
-        "trouble": next((one["trouble"] for one in parts if one["trouble"]), ""),
+        "live_members": min(part["live_members"] for part in parts),
+        "in_layout": any(part["in_layout"] for part in parts),
+        "writable": all(part["writable"] for part in parts),
+        "ready": all(part["ready"] for part in parts),
+        "trouble": next((part["trouble"] for part in parts if part["trouble"]), ""),
         "processes": len(parts),
     }
 
 
 def hints(parts: Parts) -> Document:
-    """The hints that a node keeps, by the nodes that they wait for."""
-    groups = by_node((owner for one in parts for owner in one["owners"]), "owner")
+    """Return the hints that a node stores, grouped by the node that they are for."""
+    groups = by_node((owner for part in parts for owner in part["owners"]), "owner")
     owners = [
-        {**sums(group, ("hints", "bytes")), "owner": node, "oldest_ms": min(it["oldest_ms"] for it in group)}
+        {
+            **sums(group, ("hints", "bytes")),
+            "owner": node,
+            "oldest_ms": min(entry["oldest_ms"] for entry in group),
+        }
         for node, group in sorted(groups.items())
     ]
     return {"owners": owners, **sums(parts, ("stored", "delivered", "expired", "dropped", "bytes"))}
 
 
 def repair(parts: Parts) -> Document:
-    """The progress of a node's comparison with other replicas."""
+    """Return the progress of a node's anti-entropy round."""
     return {
-        "running": any(one["running"] for one in parts),
-        "peer": next((node_of(one["peer"]) for one in parts if one["peer"]), ""),
+        "running": any(part["running"] for part in parts),
+        "peer": next((node_of(part["peer"]) for part in parts if part["peer"]), ""),
         **sums(parts, _REPAIR_SUMS),
-        "errors": [error for one in parts for error in one["errors"]],
-        "complete": all(one["complete"] for one in parts),
+        "errors": [error for part in parts for error in part["errors"]],
+        "complete": all(part["complete"] for part in parts),
     }
 
 
 def moves(entries: Parts) -> list[Document]:
-    """Each node's part of a move."""
+    """Return the rebalancing progress of each node."""
     return [
         {
             "node": node,
-            "up": all(one["up"] for one in group),
+            "up": all(process["up"] for process in group),
             **sums(group, _MOVES_SUMS),
-            "error": next((one["error"] for one in group if one["error"]), ""),
+            "error": next((process["error"] for process in group if process["error"]), ""),
         }
         for node, group in by_node(entries).items()
     ]
