@@ -1,4 +1,4 @@
-"""Sends the requests of a trace to a cluster, each at its time.
+"""Replays a recorded trace of requests against a testbed's cluster, each at its original time.
 
 A request does not wait for earlier ones, because a slower quorum would otherwise get less load. So a client
 opens another connection if all of its connections are busy. Only a ``cas`` waits, for the context of its
@@ -44,12 +44,14 @@ class Traced(NamedTuple):
 async def fill(client: Client, requests: Iterable[Traced]) -> None:
     """Write the keys that existed before the trace began, judged by each key's first request."""
     first: dict[bytes, Traced] = {}
-    for one in requests:
-        first.setdefault(one.key, one)
+    for request in requests:
+        first.setdefault(request.key, request)
     by_size: dict[int, list[bytes]] = defaultdict(list)
-    for key, one in first.items():
-        if one.operation not in ("add", "put") and (one.value_bytes or one.operation not in READS):
-            by_size[one.value_bytes].append(key)
+    for key, request in first.items():
+        if request.operation not in ("add", "put") and (
+            request.value_bytes or request.operation not in READS
+        ):
+            by_size[request.value_bytes].append(key)
     for size, keys in by_size.items():
         step = max(1, _FILL_BYTES // (size + 1))
         for start in range(0, len(keys), step):
@@ -74,20 +76,24 @@ class Playback:
 
     async def open(self, requests: Iterable[Traced]) -> None:
         """Open the first connection of each client."""
-        for number in sorted({one.client % _POOLS for one in requests}):
+        for number in sorted({request.client % _POOLS for request in requests}):
             self._idle[number].append(await self._idle_client(number))
 
     async def play(self, requests: Sequence[Traced], began_s: float) -> None:
         """Send the requests, and wait for their replies. Their times count from ``began_s``."""
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as tasks:
-            for one in requests:
-                if (wait_s := began_s + one.at_s - loop.time()) > 0:
+            for request in requests:
+                if (wait_s := began_s + request.at_s - loop.time()) > 0:
                     await asyncio.sleep(wait_s)
-                read = self._contexts.pop((one.client, one.key), None) if one.operation == "cas" else None
-                task = tasks.create_task(self._send(one, read))
-                if one.operation == "gets":
-                    self._contexts[one.client, one.key] = task
+                read = (
+                    self._contexts.pop((request.client, request.key), None)
+                    if request.operation == "cas"
+                    else None
+                )
+                task = tasks.create_task(self._send(request, read))
+                if request.operation == "gets":
+                    self._contexts[request.client, request.key] = task
 
     async def _idle_client(self, number: int) -> Client:
         if self._idle[number]:

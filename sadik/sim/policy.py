@@ -1,4 +1,4 @@
-"""Decisions of nodes and clients that an experiment may change, without a change to the shipped code."""
+"""Hooks with which an experiment overrides decisions of nodes and clients, without code changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sadik.node.policies import Policies, ReadRepair, Repair, ReplicaSelection
 
 
 class Policy:
-    """Decides as Sadik does. A subclass overrides the decisions that it changes.
+    """The default decisions, which are Sadik's own. A subclass overrides those that it changes.
 
     Each client and each run of a node gets its own copy, so a policy may keep state.
     """
@@ -41,11 +41,11 @@ class Policy:
         return usual_ms
 
     def gathers(self) -> bool:
-        """Whether a node may wait for more requests before it begins a turn."""
+        """Whether a node may wait for more requests to batch before it begins a turn."""
         return True
 
     def repairs(self) -> bool:
-        """Whether a node repairs the replicas that a batch of reads has found behind."""
+        """Whether a node runs read repair on the replicas that a batch of reads has found out of date."""
         return True
 
 
@@ -88,7 +88,10 @@ def node_policies(policies: Policies, policy: Policy | None) -> tuple[Policies, 
 
 @contextmanager
 def raising_policy_errors() -> Iterator[None]:
-    """Raise the first error of a policy after the block, which has measured the default from then on."""
+    """Raise the first error of a policy after the block.
+
+    Nodes fall back to the default after such an error, so the block has not measured the policy.
+    """
     errors: list[BaseException] = []
 
     def collect(record: logging.LogRecord) -> bool:

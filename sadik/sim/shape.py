@@ -63,7 +63,7 @@ class Shape:
         vnodes: As the option of a node; 0 for the placement's default.
         slots: Whether the bucket that clients use has the property ``slots``.
         crowd: Number of buckets that have one key each from the beginning, and that no client uses.
-        exact_n: Number of replicas in an exact bucket beside that bucket; 0 for no exact bucket.
+        exact_n: N of an additional, strongly consistent bucket; 0 for no such bucket.
         engine: The name or the class of the storage engine (``guest_engine.py``).
         hash: The name or the function of the hash that places the keys.
         secret: The secret of the nodes, which users need.

@@ -112,7 +112,7 @@ def measure(
         client_link: The latency between clients and the nodes of their site; None for ``link``.
         sync: The time of a disk's sync.
         settings: Fields of ``StorageConfig`` that differ at one node, by its number from 0.
-        policy: Decides for nodes and clients in Sadik's place.
+        policy: Overrides decisions of nodes and clients.
         policies: Each node gets a copy. A policy's first error is raised when the run ends.
         costs: The time that the work of nodes takes; None for no time at all.
     Raises:
@@ -237,22 +237,28 @@ class Testbed:
         if not ends:
             self._history.add(fault)
             return
-        for one in self._history.faults:
-            if one.end_ms < 0 and (one.kind, one.nodes, one.others) == (
+        for open_fault in self._history.faults:
+            if open_fault.end_ms < 0 and (open_fault.kind, open_fault.nodes, open_fault.others) == (
                 fault.kind,
                 fault.nodes,
                 fault.others,
             ):
-                one.end_ms = fault.start_ms
+                open_fault.end_ms = fault.start_ms
                 break
 
     def _draws_of(self, sender: str, receiver: str) -> Callable[[], float]:
-        one, other = self._site_of[sender], self._site_of[receiver]
+        sender_site, receiver_site = self._site_of[sender], self._site_of[receiver]
         names = self.cluster.network.names
-        if self._client_link is not None and one == other and not (sender in names and receiver in names):
+        if (
+            self._client_link is not None
+            and sender_site == receiver_site
+            and not (sender in names and receiver in names)
+        ):
             latency = self._client_link
         else:
-            latency = self._link[one][other] if isinstance(self._link, Sequence) else self._link
+            latency = (
+                self._link[sender_site][receiver_site] if isinstance(self._link, Sequence) else self._link
+            )
         draws, slow_s = (
             Draws(latency, random.Random(f"{self._seed}/{sender}/{receiver}")),
             self._extra_delays_s,
@@ -304,7 +310,9 @@ class Testbed:
         await self.cluster.act(self.nodes[0], lambda node: node.bucket_changes.set_properties(bucket, wanted))
         stored = self.nodes[0].node.buckets.get(bucket).properties
         await self.cluster.wait_until(
-            lambda: all(one.node.buckets.get(bucket).properties == stored for one in self.cluster.up()),
+            lambda: all(
+                machine.node.buckets.get(bucket).properties == stored for machine in self.cluster.up()
+            ),
             "all know the bucket",
             _READY_S,
         )
@@ -314,7 +322,7 @@ class Testbed:
             setup.n = wanted.n if isinstance(wanted.n, int) else 0
             majority = setup.n // 2 + 1 if setup.n else 0
             setup.r, setup.w = (
-                0 if isinstance(one, str) else one or majority for one in (wanted.r, wanted.w)
+                0 if isinstance(quorum, str) else quorum or majority for quorum in (wanted.r, wanted.w)
             )
 
     def name_sites(self, names: Sequence[str]) -> None:
@@ -326,7 +334,7 @@ class Testbed:
 
     def client(
         self,
-        told: Load | None = None,
+        measured: Load | None = None,
         *,
         bucket: bytes = BUCKET,
         node: int | None = None,
@@ -342,9 +350,9 @@ class Testbed:
             nodes: The only nodes that the client knows; empty for all.
         """
         number, self._clients = self._clients, self._clients + 1
-        near = [one for one in nodes or self.nodes if site in (None, self._site_of[one.host])]
+        near = [machine for machine in nodes or self.nodes if site in (None, self._site_of[machine.host])]
         first = number % len(near) if node is None else node
-        addresses = [one.address for one in near[first:] + near[:first]]
+        addresses = [machine.address for machine in near[first:] + near[:first]]
         if through == "balancer":
             addresses = [self._balancer(site or 0, addresses)]
         ledger = self._ledgers.setdefault(bucket, Ledger())
@@ -360,7 +368,7 @@ class Testbed:
             addresses,
             bucket,
             ledger,
-            told or Load(),
+            measured or Load(),
             routed=routed,
             nodes=names,
             policy=policy,
@@ -395,8 +403,8 @@ class Testbed:
     ) -> Load:
         """Let clients call ``act`` for ``seconds``, and return their measurements.
 
-        All clients together act ``per_s`` times a second, on connections that are opened first. Each act
-        begins when it is due, even if earlier ones still wait.
+        All clients together call ``act`` ``per_s`` times per second, on connections that are opened first.
+        Each call begins when it is due, even if earlier ones still wait (an open loop).
 
         Args:
             site: The site of the clients and their nodes. With None they are at site 0, and ask all nodes.
@@ -405,32 +413,33 @@ class Testbed:
             name: Loads with the same seed and name have the same requests, whenever they begin.
             nodes: The only nodes that the clients know; empty for all.
         """
-        told = Load()
+        measured = Load()
         crowd = [
-            self.client(told, bucket=bucket, site=site, through=through, nodes=nodes) for _ in range(clients)
+            self.client(measured, bucket=bucket, site=site, through=through, nodes=nodes)
+            for _ in range(clients)
         ]
         processes = [Process(f"client {number}", _CLIENTS_HOST % (site or 0)) for number in range(clients)]
         # Clients of one node share a pool. A routed client has its own connections to every node.
-        groups = [one if through == "layout" else one.address for one in crowd]
+        groups = [client if through == "layout" else client.address for client in crowd]
         members: dict[object, list[Client]] = {}
-        for group, one in zip(groups, crowd, strict=True):
-            members.setdefault(group, []).append(one)
+        for group, client in zip(groups, crowd, strict=True):
+            members.setdefault(group, []).append(client)
         pools = {group: Pool(alike) for group, alike in members.items()}
         await self.together(
-            *(self.at_site(site or 0, one.open(per_s / len(pools))) for one in pools.values())
+            *(self.at_site(site or 0, pool.open(per_s / len(pools))) for pool in pools.values())
         )
         until_s = self.now_s + seconds
         works = []
-        for number, (process, one) in enumerate(zip(processes, crowd, strict=True)):
+        for number, (process, client) in enumerate(zip(processes, crowd, strict=True)):
             rng = random.Random(f"{self._seed}/{site}/{bucket!r}/{name or self.now_s}/{number}")
-            acts = one.run(act, per_s / clients, until_s, rng, rate, pools[groups[number]])
+            acts = client.run(act, per_s / clients, until_s, rng, rate, pools[groups[number]])
             works.append(self._loop.spawn(process, acts))
         await self.together(*works)
         for work in self._background_tasks:
             if work.done() and not work.cancelled():
-                # A fault that has raised an error did not strike, so the figures would be wrong.
+                # A fault that has raised an error was not injected, so the measurements would be wrong.
                 work.result()
-        return told
+        return measured
 
     # Faults and traffic.
 
@@ -446,10 +455,10 @@ class Testbed:
         """Cut these sites and their clients off from all other sites. ``heal`` ends the cut."""
         network = self.cluster.network
         change = network.open_path if heal else network.close_path
-        for one, site in self._site_of.items():
+        for host, site in self._site_of.items():
             for other, other_site in self._site_of.items():
                 if (site in sites) != (other_site in sites):
-                    change(one, other)
+                    change(host, other)
         inside = tuple(node.name for node in self.nodes if self._site_of[node.host] in sites)
         outside = tuple(node.name for node in self.nodes if node.name not in inside)
         for senders, receivers in ((inside, outside), (outside, inside)):
@@ -507,9 +516,10 @@ class Testbed:
         """
 
         async def operate(node: FullNode) -> None:
-            changes = [("join", one) for one in join] + [("leave", one) for one in leave]
+            changes = [("join", machine) for machine in join] + [("leave", one) for one in leave]
             plans = [
-                await node.administration.stage({"action": how, "node": one.name}) for how, one in changes
+                await node.administration.stage({"action": how, "node": machine.name})
+                for how, machine in changes
             ]
             if plans:
                 await node.administration.commit(plans[-1]["version"], force=False)
@@ -526,12 +536,12 @@ class Testbed:
 
         def is_calm() -> bool:
             return self.cluster.is_ready() and not any(
-                one.node.hints.statistics().present for one in self.nodes
+                machine.node.hints.statistics().present for machine in self.nodes
             )
 
         await self.cluster.wait_until(is_calm, "all hints are delivered", _COMMIT_S)
-        for one in self.nodes:
-            await self.cluster.act(one, _repair, _COMMIT_S)
+        for machine in self.nodes:
+            await self.cluster.act(machine, _repair, _COMMIT_S)
 
     def demoted(self) -> set[str]:
         """Return the names of the nodes that any running node knows to be demoted."""
@@ -543,26 +553,28 @@ class Testbed:
         view = self.cluster.up()[0].node.members.view
         replicas = view.effective_n(self.cluster.shape.n)
         asked: dict[str, list[bytes]] = {node.name: [] for node in self.nodes}
-        places = {self.cluster.shape.digest(key): key for key in keys}
-        for place in places:
-            for name in view.preference(view.partition_of(place), replicas):
-                asked[str(name)].append(place)
-        found: dict[bytes, list[bytes]] = {place: [] for place in places}
+        keys_by_digest = {self.cluster.shape.digest(key): key for key in keys}
+        for key_digest in keys_by_digest:
+            for name in view.preference(view.partition_of(key_digest), replicas):
+                asked[str(name)].append(key_digest)
+        sets: dict[bytes, list[bytes]] = {key_digest: [] for key_digest in keys_by_digest}
         for node in self.cluster.up():
-            for place, held in zip(asked[node.name], node.node.store.sets(asked[node.name]), strict=True):
-                found[place].append(held or b"")
+            for key_digest, held in zip(
+                asked[node.name], node.node.store.sets(asked[node.name]), strict=True
+            ):
+                sets[key_digest].append(held or b"")
         differing = {}
-        for place, copies in found.items():
+        for key_digest, copies in sets.items():
             newest = max(copies, key=versions.stamp_max)
-            if lacking := sum(one != newest for one in copies):
-                differing[places[place]] = lacking * len(newest)
+            if lacking := sum(copy != newest for copy in copies):
+                differing[keys_by_digest[key_digest]] = lacking * len(newest)
         return differing
 
     def traffic_bytes(self) -> npt.NDArray[np.int64]:
         """The bytes that nodes have sent to nodes, as a matrix by the sites of sender and receiver."""
-        found = np.zeros((self.sites, self.sites), np.int64)
+        matrix = np.zeros((self.sites, self.sites), np.int64)
         names = self.cluster.network.names
         for (sender, receiver), path in self.cluster.network.paths().items():
             if sender in names and receiver in names:
-                found[self._site_of[sender], self._site_of[receiver]] += path.sent_bytes
-        return found
+                matrix[self._site_of[sender], self._site_of[receiver]] += path.sent_bytes
+        return matrix

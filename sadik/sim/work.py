@@ -1,8 +1,8 @@
-"""Work that takes virtual time, so that a simulated node can be overloaded.
+"""A CPU cost model: work takes virtual time, so that a simulated node can be overloaded.
 
-A node is one processor. Its code still runs in an instant, and then the node stands still for the time that
-the work would have taken. Its messages leave after the work that came before them. Input waits meanwhile, so
-a busy node has larger batches, as a real one has.
+A node has one CPU. Its code still runs in an instant, and then the node is paused for the time that the work
+would have taken. Its messages leave after the work that came before them. Input waits meanwhile, so a busy
+node has larger batches, as a real one has.
 
 Only messages, batches, operations and bytes count. Compaction, scripts and the like still take no time.
 """
@@ -21,7 +21,7 @@ from sadik.sim.runtime.stream import SimulatedStream
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """The processor time of each kind of work, in microseconds.
+    """The CPU time of each kind of work, in microseconds.
 
     Attributes:
         client_us, peer_us: A read from, or a write to, the connection of a client or of another node.
@@ -41,12 +41,12 @@ class Costs:
     byte_us: float = 0
 
     def __post_init__(self) -> None:
-        if not all(isinstance(one, int | float) and 0 <= one < 1e9 for one in astuple(self)):
+        if not all(isinstance(cost, int | float) and 0 <= cost < 1e9 for cost in astuple(self)):
             raise InvalidRequest(f"costs are times of 0 or more, not {self}")
 
     def times(self, factor: float) -> Costs:
         """Return these costs multiplied by a factor."""
-        return Costs(*(one * factor for one in astuple(self)))
+        return Costs(*(cost * factor for cost in astuple(self)))
 
 
 MEASURED: Final = Costs(
@@ -124,7 +124,7 @@ class Processor:
         self._counted_us = (
             costs.batch_us * sum(self._node.serving.resp.instruments.batch_operations.counts)
             + costs.operation_us * (counters.done.value + counters.missed.value)
-            + costs.replica_us * sum(one.value for one in (counters.reads_served, *counters.received))
+            + costs.replica_us * sum(counter.value for counter in (counters.reads_served, *counters.received))
         )
         return max(0.0, self._counted_us - before_us)
 

@@ -1,4 +1,8 @@
-"""A cluster of simulated nodes: forms it, and checks whether its layouts and replicas agree."""
+"""A cluster of simulated nodes: forms it, and checks whether its layouts and replicas agree.
+
+Profiles, the campaign, scenarios and the testbed all run on a ``SimCluster``. Its checks look directly into
+the nodes' objects, without sending messages.
+"""
 
 from __future__ import annotations
 
@@ -46,17 +50,17 @@ class NotInTime(SimulationError):
 
 
 class SimCluster:
-    """Starts and ends the simulated nodes of one world, and says whether they agree.
+    """Starts and stops the simulated nodes of one run, and checks whether they agree.
 
     Args:
-        sync_s: Mean time of a sync, whose times are distributed exponentially; or a function that gives the
-            time of the next sync.
-        watched: Whether ``witness`` sees what nodes store.
+        sync_s: The mean duration of an fsync, which is distributed exponentially; or a function that returns
+            the duration of the next one.
+        watched: Whether ``witness`` records what nodes store.
 
     Attributes:
         nodes: The nodes by name, in order.
-        lost: Names of the nodes that never come back.
-        forgets: Whether deletes may be old enough to be forgotten. Each node forgets them in its own time.
+        lost: The names of the nodes that never come back.
+        forgets: Whether tombstones may be old enough to be purged. Each node purges them at its own time.
     """
 
     def __init__(
@@ -109,25 +113,25 @@ class SimCluster:
         """Whether every node that serves has links to all others."""
         up = self.up()
         return all(
-            one.node.transport.is_up(NodeId(other.name), lane)
-            for one in up
+            machine.node.transport.is_up(NodeId(other.name), lane)
+            for machine in up
             for other in up
-            if other is not one
+            if other is not machine
             for lane in (0, 1)
         )
 
     def layouts(self) -> list[str]:
         """The distinct digests of the layouts that the serving nodes have."""
-        return list(dict.fromkeys(str(one.node.members.state.layout.digest) for one in self.up()))
+        return list(dict.fromkeys(str(machine.node.members.state.layout.digest) for machine in self.up()))
 
     def is_agreed(self) -> bool:
         """Whether nodes have links to each other and one layout, and know who is down."""
         up = self.up()
-        names = {one.name for one in up}
+        names = {machine.name for machine in up}
         if len(self.layouts()) > 1 or not self.is_linked():
             return False
-        for one in up:
-            view = one.node.members.view
+        for machine in up:
+            view = machine.node.members.view
             if any((str(node) in names) != is_up for node, is_up in zip(view.nodes, view.up, strict=True)):
                 return False
         return True
@@ -146,7 +150,7 @@ class SimCluster:
 
     def holdings(self, node: FullNode) -> dict[bytes, bytes | None]:
         """A node's version sets of bucket 0, by key; None for an unreadable record."""
-        found: dict[bytes, bytes | None] = {}
+        sets: dict[bytes, bytes | None] = {}
         bucket = node.buckets.get(BUCKET)
         for entry in entries_of(node.engine):
             name = bytes(entry.name)
@@ -157,38 +161,42 @@ class SimCluster:
             if entry.space != bucket.space or owner != BUCKET:
                 continue
             if entry.value is None:
-                found[key] = None
+                sets[key] = None
             elif visible := above(bucket.floor, bytes(entry.value)):
-                found[key] = visible
-        return found
+                sets[key] = visible
+        return sets
 
-    def _key_of_digest(self, place: bytes) -> bytes:
+    def _key_of_digest(self, key_digest: bytes) -> bytes:
         """The written key that has this digest, or the digest itself if there is none."""
-        for key in dict.fromkeys(one.key for one in self.witness.minted):
-            if self.shape.digest(key) == place:
+        for key in dict.fromkeys(minted.key for minted in self.witness.minted):
+            if self.shape.digest(key) == key_digest:
                 return key
-        return place
+        return key_digest
 
     def hints(self) -> int:
         """Count the hints at the serving nodes, without those for lost nodes."""
         return sum(
             share.hints
-            for one in self.up()
-            for owner, share in one.node.hints.owners().items()
+            for machine in self.up()
+            for owner, share in machine.node.hints.owners().items()
             if str(owner) not in self.lost
         )
 
     def under_way(self) -> int:
         """Count the unfinished batches at the serving nodes."""
-        return sum(len(one.node.batches) for one in self.up())
+        return sum(len(machine.node.batches) for machine in self.up())
 
     def in_doubt(self) -> list[str]:
         """The serving nodes of the layout whose engines may have lost unknown records."""
-        return [one.name for one in self.up() if one.node.engine.in_doubt and one.node.members.view.me >= 0]
+        return [
+            machine.name
+            for machine in self.up()
+            if machine.node.engine.in_doubt and machine.node.members.view.me >= 0
+        ]
 
     def is_moving(self) -> bool:
         """Whether any serving node still has a layout change in progress."""
-        return not all(one.node.members.state.layout.is_settled for one in self.up())
+        return not all(machine.node.members.state.layout.is_settled for machine in self.up())
 
     def differences(self, *, rot: bool) -> list[bytes]:
         """The keys whose primaries differ, or that a node holds without being a primary.
@@ -199,47 +207,49 @@ class SimCluster:
             rot: Whether an unreadable record counts as a difference. Nodes repair it only after a read.
         """
         up = self.up()
-        held = {one.name: self.holdings(one.node) for one in up}
+        held = {machine.name: self.holdings(machine.node) for machine in up}
         view = up[0].node.members.view
-        now_ms = min(one.clock.wall_ms() for one in up)
-        found = []
+        now_ms = min(machine.clock.wall_ms() for machine in up)
+        differing = []
         for key in sorted({key for holding in held.values() for key in holding}):
-            place = self.shape.digest(key)
+            key_digest = self.shape.digest(key)
             n = view.effective_n(self.shape.n)
-            primaries = [str(node) for node in view.preference(view.partition_of(place), n)]
+            primaries = [str(node) for node in view.preference(view.partition_of(key_digest), n)]
             sets = [held[name].get(key, b"") for name in primaries if name in held]
-            known = [one for one in sets if one is not None]
+            known = [encoded for encoded in sets if encoded is not None]
             is_elsewhere = any(key in held[name] for name in held if name not in primaries)
             if is_elsewhere or (rot and len(known) < len(sets)):
-                found.append(key)
-            elif any(one != known[0] for one in known):
+                differing.append(key)
+            elif any(encoded != known[0] for encoded in known):
                 is_typed = any(map(typed.is_typed, known))
                 lasting = [
-                    typed.look(one, 0, now_ms)
+                    typed.look(encoded, 0, now_ms)
                     if is_typed
-                    else StoredSet.decode(key, one).lasting(now_ms, forgets=self.forgets)
-                    if one
+                    else StoredSet.decode(key, encoded).lasting(now_ms, forgets=self.forgets)
+                    if encoded
                     else ()
-                    for one in known
+                    for encoded in known
                 ]
-                if any(one != lasting[0] for one in lasting):
-                    found.append(key)
-        return found + self._differing_elements(now_ms)
+                if any(content != lasting[0] for content in lasting):
+                    differing.append(key)
+        return differing + self._differing_elements(now_ms)
 
     def _differing_elements(self, now_ms: int) -> list[bytes]:
         """The elements whose primaries differ, or that a node holds without being a primary."""
         up = self.up()
-        held = {one.name: shown_elements(one.node, now_ms) for one in up}
+        held = {machine.name: shown_elements(machine.node, now_ms) for machine in up}
         view = up[0].node.members.view
         n = view.effective_n(self.shape.n)
-        found = []
-        for name, place in sorted({(name, one[0]) for some in held.values() for name, one in some.items()}):
-            primaries = [str(node) for node in view.preference(view.partition_of(place), n)]
-            holders = {holder: some[name][1] for holder, some in held.items() if name in some}
+        differing = []
+        for name, key_digest in sorted(
+            {(name, element[0]) for elements in held.values() for name, element in elements.items()}
+        ):
+            primaries = [str(node) for node in view.preference(view.partition_of(key_digest), n)]
+            holders = {holder: elements[name][1] for holder, elements in held.items() if name in elements}
             expected = {holder for holder in primaries if holder in held}
             if holders.keys() != expected or len(set(holders.values())) > 1:
-                found.append(name)
-        return found
+                differing.append(name)
+        return differing
 
     # Waiting.
 
@@ -273,7 +283,7 @@ class SimCluster:
             node.start()
 
     async def form(self, *, as_star: bool = False) -> None:
-        """Found the cluster on empty disks, let the others join, and commit a layout without the spares.
+        """Bootstrap the cluster on empty disks, join the other nodes, and commit a layout without spares.
 
         Args:
             as_star: Let nodes link only to the founder, for a cluster that is stopped afterwards. A full mesh
@@ -311,7 +321,9 @@ class SimCluster:
             properties = msgspec.structs.replace(properties, slots=self.shape.slots or msgspec.UNSET)
             await self.act(first, lambda node: node.bucket_changes.set_properties(BUCKET, properties))
             await self.wait_until(
-                lambda: all(one.node.buckets.get(BUCKET).properties == properties for one in self.up()),
+                lambda: all(
+                    machine.node.buckets.get(BUCKET).properties == properties for machine in self.up()
+                ),
                 "all know the bucket",
                 60,
             )
@@ -321,7 +333,9 @@ class SimCluster:
         if self.shape.crowd:
             await self.act(first, lambda node: _create_idle_buckets(node, self.shape.crowd), 600)
             await self.wait_until(
-                lambda: len({one.node.buckets.digest() for one in self.up()}) == 1, "all know the crowd", 600
+                lambda: len({machine.node.buckets.digest() for machine in self.up()}) == 1,
+                "all know the crowd",
+                600,
             )
 
     async def act(self, node: SimNode, work: Callable[[FullNode], Any], within_s: float = 30) -> Any:
@@ -355,7 +369,7 @@ async def _join_all(node: FullNode, shape: Shape) -> None:
 
 
 async def _make_exact(node: FullNode, n: int) -> None:
-    """Make the exact bucket, and wait until all of its partitions have owners."""
+    """Create the strongly consistent bucket, and wait until all of its partitions have leaders."""
     with suppress(Unavailable):
         await node.bucket_changes.set_properties(EXACT, BucketProperties(n=n, consistent=True))
     await node.exact_records.wait_until_open(EXACT, RequestOptions(timeout_ms=20_000))
@@ -378,13 +392,13 @@ def _on_answered(answered: asyncio.Event, batch: columns.Batch, runs: Sequence[i
     answered.set()
 
 
-def above(floor: int, encoded: bytes) -> bytes:
-    """A version set without the values that a flush at the stamp ``floor`` hides."""
-    if not floor:
+def above(flushed_at: int, encoded: bytes) -> bytes:
+    """A version set without the values that a flush with the timestamp ``flushed_at`` hides."""
+    if not flushed_at:
         return encoded
     entries, values = versions.decode(encoded)
-    kept = [one for one in values if one.stamp > floor]
-    if not kept and versions.stamp_max(encoded) <= floor:
+    kept = [value for value in values if value.stamp > flushed_at]
+    if not kept and versions.stamp_max(encoded) <= flushed_at:
         return b""
     return encoded if len(kept) == len(values) else versions.encode(entries, kept)
 

@@ -1,7 +1,8 @@
 """Counts the items that one turn of a node's event loop touches, to find turns that stall clients.
 
 Items are the keys that engines read, write or scan, the buckets and members in loops, and each 256 bytes of
-gossip. Unlike a time, this count is the same in each run of a seed.
+gossip. Unlike CPU time, this count is the same in each run of a seed. ``profiles/world.py`` reports a turn
+above the limit as a violation of L2.
 """
 
 from __future__ import annotations
@@ -56,10 +57,10 @@ class TurnCounter:
         members.reports._records = CountingDict(members.reports._records, self.touch, "reports")
         message = members._gossip.message
 
-        def counted_message(node: NodeId, *told: Any) -> bytes:
-            made = message(node, *told)
-            self.touch("pieces of gossip", len(made) // UNIT_BYTES)
-            return made
+        def counted_message(node: NodeId, *arguments: Any) -> bytes:
+            encoded = message(node, *arguments)
+            self.touch("pieces of gossip", len(encoded) // UNIT_BYTES)
+            return encoded
 
         members._gossip.message = counted_message  # type: ignore[method-assign, assignment]
 
@@ -68,10 +69,10 @@ class TurnCounter:
         scan, read, write = engine.scan, engine.read_batch, engine.write_batch
 
         def counted_scan(*args: Any, **named: Any) -> Any:
-            found = scan(*args, **named)
+            page = scan(*args, **named)
             if not _is_simulation(sys._getframe(1)):
-                self.touch("keys scanned", len(found))
-            return found
+                self.touch("keys scanned", len(page))
+            return page
 
         def counted_read(count: int, *args: Any, **named: Any) -> Any:
             self.touch(KEYS_READ, count)
@@ -133,10 +134,10 @@ def _is_simulation(frame: FrameType) -> bool:
 
 def _callers(frame: FrameType | None) -> str:
     """The node's functions on the call stack, the innermost first."""
-    found: list[str] = []
-    while frame is not None and len(found) < _CALLERS_SHOWN:
+    callers: list[str] = []
+    while frame is not None and len(callers) < _CALLERS_SHOWN:
         module = str(frame.f_globals.get("__name__"))
         if module.startswith("sadik.") and not _is_simulation(frame):
-            found.append(f"{module.removeprefix('sadik.')}.{frame.f_code.co_name}")
+            callers.append(f"{module.removeprefix('sadik.')}.{frame.f_code.co_name}")
         frame = frame.f_back
-    return " < ".join(found) or "in compiled code"
+    return " < ".join(callers) or "in compiled code"

@@ -17,10 +17,10 @@ _PAGE_ENTRIES: Final = 512
 def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, typed.View]]:
     """The live elements of bucket 0 at one node, as (digest, view) by name.
 
-    The views leave out deletes and removes, because each node forgets those at its own time.
+    The views leave out deletes and removes, because each node purges those at its own time.
     """
     bucket = node.buckets.get(BUCKET)
-    found: dict[bytes, tuple[bytes, typed.View]] = {}
+    elements: dict[bytes, tuple[bytes, typed.View]] = {}
     keys: dict[bytes, typed.View] = {}
     after = b""
     while page := node.engine.scan(after, _LAST_DIGEST, _PAGE_ENTRIES, space=bucket.space | ELEMENTS):
@@ -36,5 +36,5 @@ def shown_elements(node: FullNode, now_ms: int) -> dict[bytes, tuple[bytes, type
             if keys[key].kind == entry.name[own]:
                 view = typed.look(entry.value, keys[key].bottom, now_ms, True)
                 if view.value is not None or view.total is not None:
-                    found[entry.name] = entry.digest, view._replace(bottom=0)
-    return found
+                    elements[entry.name] = entry.digest, view._replace(bottom=0)
+    return elements

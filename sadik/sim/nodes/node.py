@@ -1,4 +1,7 @@
-"""One simulated machine with its node process, which can be started, stopped, paused and killed."""
+"""One simulated machine with its node process, which can be started, stopped, paused and killed.
+
+A *run* is one lifetime of the process, from a start until it stops or is killed.
+"""
 
 from __future__ import annotations
 
@@ -55,17 +58,19 @@ class SimNode(Machine):
     """A simulated machine that runs ``sadik-node``.
 
     Args:
-        witness: Sees all that the node stores. With None, the effort of turns is not counted either.
+        witness: Records all that the node stores. With None, the work per turn (``effort.py``) is not counted
+            either.
 
     Attributes:
         config: The configuration of the next run.
         policies, policy: Each run gets its own copy of these.
         serving: The assembled node; None while it is not up.
-        failure: Why the last run has ended by itself, or ``""``.
-        accepts: Runs begin with this option, ``accept_loss`` or ``accept_old_copy``, until one has served.
+        failure: Why the last run has exited on its own, or ``""``.
+        accepts: The storage option, ``accept_loss`` or ``accept_old_copy``, with which runs start until one
+            has served.
         on_start: Called when a run has opened its disk and serves.
-        on_long_turn: Called with the description of a turn that touches too much.
-        sync_s: Gives the time of the next sync, from the next start on.
+        on_long_turn: Called with the description of a turn that touches too many items.
+        sync_s: Returns the duration of the next fsync. A change applies from the next start on.
         watch_engine: Called with each data engine that is opened.
     """
 

@@ -24,15 +24,15 @@ def built_trees(engine: Engine, buckets: BucketRegistry, partition_bits: int) ->
 
 
 def merkle_roots(node: FullNode) -> tuple[Root, ...]:
-    """The kept and the rebuilt root of each partition that has a tree and is not empty."""
+    """The maintained and the rebuilt root of each partition that has a tree and is not empty."""
     kept, fresh = node.trees, built_trees(node.engine, node.buckets, node.trees.partition_bits)
     partitions = np.arange(kept.partitions, dtype=np.uint32).tobytes()
-    found: list[Root] = []
+    roots: list[Root] = []
     for n in kept.counts if kept.are_built else ():
-        ours, theirs = kept.roots(n, partitions), fresh.roots(n, partitions)
+        maintained, rebuilt = kept.roots(n, partitions), fresh.roots(n, partitions)
         for partition in range(kept.partitions):
             at = slice(_ROOT_BYTES * partition, _ROOT_BYTES * partition + 8)
-            if any(ours[at]) or any(theirs[at]):
-                place = f"{node.identity.node_id}, n {n}, partition {partition}"
-                found.append(Root(place, int.from_bytes(ours[at]), int.from_bytes(theirs[at])))
-    return tuple(found)
+            if any(maintained[at]) or any(rebuilt[at]):
+                label = f"{node.identity.node_id}, n {n}, partition {partition}"
+                roots.append(Root(label, int.from_bytes(maintained[at]), int.from_bytes(rebuilt[at])))
+    return tuple(roots)

@@ -1,8 +1,9 @@
-"""Watches the writes of nodes to their engines, to learn which node made (*minted*) each dot.
+"""Intercepts the nodes' engine writes, to learn which node issued (*minted*) each dot.
 
-The reply to SET names neither its dot nor the values that it replaced. The witness sees both when the
-coordinator stores the new version set. The value names its writer, and the previous record has the replaced
-values. The new set's clock is not trusted, because it claims too much after a node has lost writes.
+The checkers need this because the reply to SET has neither its dot nor the values that it replaced. The
+witness sees both when the coordinator stores the new version set: the value identifies its writer, and the
+previous record has the replaced values. The new set's vector clock is not trusted, because it claims too much
+after a node has lost writes. ``records/attribution.py`` copies the results into the history.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class MintedDot(NamedTuple):
     """A new dot, as its coordinator first stored it.
 
     Attributes:
-        covered: The versions that the coordinator held before, as (actor, highest stamp).
+        covered: The versions that the coordinator held before, as (actor, highest timestamp).
         siblings: The number of other values in the new version set.
     """
 
@@ -49,8 +50,8 @@ class StoredVersions:
     Attributes:
         hinted: Whether the set is stored as a hint.
         ticket: The engine's ticket for the write.
-        since_ms: The time from which an acknowledgement may count the set; infinite until its sync.
-        seen: The set's clock, decoded on first use.
+        since_ms: The time from which an acknowledgement may count the set; infinite until its fsync.
+        seen: The set's vector clock, decoded on first use.
     """
 
     node: str
@@ -75,13 +76,13 @@ def address_of(name: bytes) -> tuple[bytes, bytes]:
 class Witness:
     """Records every version set that nodes store, and the new dots in them.
 
-    ``attempt`` takes back the dots of writes that an engine refuses.
+    ``attempt`` rolls back the dots of writes that an engine rejects.
 
     Attributes:
         minted: All new dots, in order.
         by_value: The new dots by their values, without tombstones.
-        mended: Records that could not be read, and were replaced.
-        copies: Sets that nodes have stored, by key, in order.
+        mended: The unreadable records that were replaced by a repair.
+        copies: The version sets that nodes have stored, by key, in order.
     """
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
@@ -90,7 +91,7 @@ class Witness:
         self.mended: list[Mended] = []
         self.copies: dict[bytes, list[StoredVersions]] = {}
         self._now_ms = now_ms
-        # The newest stamp by actor and key. Stamps of different keys are not always stored in order.
+        # The newest timestamp by actor and key. Those of different keys are not always stored in order.
         self._newest_stamps: dict[tuple[int, bytes], int] = {}
 
     def look(
@@ -114,20 +115,23 @@ class Witness:
             # The usual case: other nodes wrote all that is new in this set.
             return
         entries, values = versions.decode(encoded)
-        mints = [one for one in values if one.actor == actor and one.stamp > newest]
+        mints = [value for value in values if value.actor == actor and value.stamp > newest]
         if not mints:
             return
-        self._newest_stamps[actor, key] = max(one.stamp for one in mints)
+        self._newest_stamps[actor, key] = max(value.stamp for value in mints)
         known = self._covered_versions(entries, mints, held, asked)
-        for one in mints:
+        for value in mints:
             minted = MintedDot(
                 self._now_ms(),
                 node,
                 key,
-                (actor, one.stamp),
-                bytes(one.payload),
-                bool(one.flags & versions.TOMBSTONE),
-                tuple((who, min(stamp, one.stamp - 1) if who == actor else stamp) for who, stamp in known),
+                (actor, value.stamp),
+                bytes(value.payload),
+                bool(value.flags & versions.TOMBSTONE),
+                tuple(
+                    (writer, min(stamp, value.stamp - 1) if writer == actor else stamp)
+                    for writer, stamp in known
+                ),
                 len(values) - 1,
             )
             self.minted.append(minted)
@@ -187,26 +191,26 @@ class Witness:
         held: Callable[[], Buffer | None],
         asked: bool,
     ) -> versions.Entries:
-        """The versions that a write replaces, as (actor, highest stamp).
+        """The versions that a write replaces, as (actor, highest timestamp).
 
-        They come from the values that its coordinator held, because a clock may claim too much.
+        They come from the values that its coordinator held, because a vector clock may claim too much.
         """
-        base = None if any(one.flags & versions.TOMBSTONE for one in mints) else held()
+        base = None if any(value.flags & versions.TOMBSTONE for value in mints) else held()
         if base is None:
             # A delete also reads the other replicas, so its clock is trusted.
             return entries
         if asked or not base:
             # Other replicas may have supplied versions. So trust the clock, except for the node's own actor.
-            own, here = {one.actor for one in mints}, dict(versions.decode(base)[0]) if base else {}
-            return [(who, here.get(who, 0) if who in own else stamp) for who, stamp in entries]
+            own, here = {value.actor for value in mints}, dict(versions.decode(base)[0]) if base else {}
+            return [(writer, here.get(writer, 0) if writer in own else stamp) for writer, stamp in entries]
         known: dict[int, int] = {}
-        for one in versions.decode(base)[1]:
-            known[one.actor] = max(known.get(one.actor, 0), one.stamp)
+        for value in versions.decode(base)[1]:
+            known[value.actor] = max(known.get(value.actor, 0), value.stamp)
         return list(known.items())
 
     @contextmanager
     def attempt(self, *, in_vain: bool) -> Iterator[None]:
-        """Wrap a write to an engine, and take back its dots if the write surely stored nothing.
+        """Wrap a write to an engine, and roll back its dots if the write certainly stored nothing.
 
         That holds on a full disk, and if the engine had already failed (``in_vain``). After other errors the
         write may appear at the next start.
@@ -217,9 +221,9 @@ class Witness:
         except StorageError as error:
             if not (in_vain or isinstance(error, StorageFull)):
                 raise
-            for one in self.minted[count:]:
-                if not one.tombstone:
-                    self.by_value[one.value].remove(one)
+            for minted in self.minted[count:]:
+                if not minted.tombstone:
+                    self.by_value[minted.value].remove(minted)
             del self.minted[count:]
             self._newest_stamps = newest
             raise
@@ -246,7 +250,10 @@ def watch_data(
     """Wrap the reads and writes of a data engine, so that the witness sees them. Returns the engine.
 
     Args:
-        mend: Called with the name of each record that takes the place of one that could not be read.
+        see: Called before each write with the record's name, its new version set, a function that returns the
+            previous one, and whether the record was ever unreadable.
+        mend: Called with the name of each record that replaces an unreadable one.
+        keep: Called for each record once it is written.
     """
     write, read = engine.write_batch, engine.read_batch
     unreadable: set[bytes] = set()
@@ -256,7 +263,7 @@ def watch_data(
 
     def on_disk(key: bytes) -> bytes:
         """The version set of a key that surely survives a power cut."""
-        safe = [one for ticket, one in written.get(key, ()) if ticket <= engine.durable_ticket]
+        safe = [encoded for ticket, encoded in written.get(key, ()) if ticket <= engine.durable_ticket]
         return safe[-1] if safe or key in written else bytes(stored(key))
 
     def read_batch(count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
@@ -320,8 +327,8 @@ def watch_hints(
                     see(name, hint.set, hint.digest)
                     kept.append((name, hint.set))
             ticket: int = write(items, space)
-        for name, one in kept:
-            keep(ticket, name, one)
+        for name, version_set in kept:
+            keep(ticket, name, version_set)
         return ticket
 
     engine.put_many = put_many

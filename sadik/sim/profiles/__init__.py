@@ -1,1 +1,1 @@
-"""Seeded runs of ``sadik sim run``: a profile gives a plan, and ``checkers/`` judges its history."""
+"""Seeded runs of ``sadik sim run``: a profile generates a plan, and ``checkers/`` verify the history."""

@@ -1,4 +1,4 @@
-"""Named mixes of sizes, workloads and faults, from which a seed draws its plan.
+"""Profiles: named mixes of cluster sizes, workloads and faults, from which a seed generates a plan.
 
 Each run uses only some kinds of faults (swarm testing), because all kinds together hide bugs. A third of the
 runs have one kind, and a third have two. In the rest each kind has a chance of one half.
@@ -32,14 +32,14 @@ _NODES_FOR_LOSSES: Final = 3
 """The smallest cluster in which a node, or its data, may be lost."""
 
 _GC_INTERVALS: Final = (1, 3, 10)
-"""The possible intervals of garbage collection, in steps of a night."""
+"""The possible intervals of garbage collection, in steps of a night (``Plan.night_s``)."""
 
 _OWNER_CHANGING_FAULTS: Final[tuple[FaultKind, ...]] = ("split", "split", "crash", "pause")
 _UNREACHED_BY_DEFAULT: Final = ("delete forgotten", "order undecided", *EXACT_RARE_STATES)
 """Rare states that the default profile does not reach."""
 
 _TWO_WAY_SHARE: Final = 0.5
-"""Share of splits in which neither side hears the other."""
+"""The share of network partitions that block both directions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,23 +54,24 @@ class Profile:
         copies: Numbers of replicas that a key may have; empty for the shape's number.
         nodes: Numbers of nodes that there may be; empty for the shape's number.
         quorums: R and W that the clients' bucket may have; empty for majorities.
-        horizons_ms: Ages at which deletes may be forgotten; empty for the shape's age.
+        horizons_ms: Ages at which tombstones may be purged; empty for the shape's age.
         calm: Share of runs without any fault.
         zones: Share of runs whose nodes are in three zones.
         sessions: Whether clients may use sessions.
         core: Share of runs in which a node never comes back.
         clients: Number of clients.
-        everybody: Share of power cuts that strike all nodes at once, in runs where every acknowledged write
-            is durable.
-        partial: Share of splits in which some node still sees both sides.
+        everybody: Share of power cuts that hit all nodes at once, in runs where every acknowledged write is
+            durable.
+        partial: Share of network partitions in which some node still reaches both sides.
         camp: Numbers of the machines that are cut off together from all others; empty to draw them.
-        flaps: How often a split comes back between the same nodes.
+        flaps: How often a network partition recurs between the same nodes.
         rots: How often bits flip on the damaged disk.
-        night_s: Latest second at which a night begins (``Plan.night_s``).
+        night_s: Latest second at which a night begins, in which wall clocks skip eight hours
+            (``Plan.night_s``).
         proof_pause_s: As in ``Plan``.
         rearrangements: The most changes of the layout that operators make.
         placements: Placements that a cluster may begin with and change to; empty for the shape's.
-        exact: Numbers of replicas that an exact bucket may have; empty for no exact bucket.
+        exact: Numbers of replicas that a strongly consistent bucket may have; empty for no such bucket.
         reaches: Rare states that a thousand seeds reach.
     """
 
@@ -159,7 +160,7 @@ PROFILES: Final[dict[str, Profile]] = {
         faults=("split", "flip"), workloads=("blind", "skewed", "batches"), zones=0, calm=0.0, flaps=3
     ),
     "handoff": Profile(
-        # Exchange runs only after a lost hint. So a replica stays behind if it gets neither a write nor a
+        # Anti-entropy runs only after a lost hint. So a replica stays behind if it gets neither a write nor a
         # hint.
         faults=("split", "pause", "reset", "clog", "full"),
         shape=Shape(exchange_interval_ms=0),
@@ -191,7 +192,7 @@ PROFILES: Final[dict[str, Profile]] = {
     ),
     "rot": Profile(
         faults=("flip", "split"),
-        # Two of the three nodes cannot reach each other, and exchange repairs their writes late.
+        # Two of the three nodes cannot reach each other, and anti-entropy repairs their writes late.
         shape=Shape(nodes=3, exchange_interval_ms=3000),
         sync=("always",),
         workloads=("overwrites", "overwrites", "blind", "contention"),
@@ -213,7 +214,7 @@ PROFILES: Final[dict[str, Profile]] = {
         flaps=4,
     ),
     "sloppy": Profile(
-        # n1, n3 and n5 hold all keys. Repeated splits cut them off from the other two nodes.
+        # n1, n3 and n5 hold all keys. Repeated network partitions cut them off from the other two.
         faults=("split",),
         shape=Shape(partitions=1, heartbeat_interval_ms=100, peer_timeout_ms=300),
         workloads=("batches", "skewed", "blind"),
@@ -238,7 +239,7 @@ PROFILES: Final[dict[str, Profile]] = {
         zones=0,
     ),
     "nights": Profile(
-        # A node that is away for a night misses deletes that the others may forget.
+        # A node that is down for a night misses deletes whose tombstones the others may purge.
         faults=("crash", "split", "pause"),
         shape=Shape(
             nodes=3,
@@ -256,7 +257,7 @@ PROFILES: Final[dict[str, Profile]] = {
         reaches=("delete forgotten",),
     ),
     "ages": Profile(
-        # Counters and collections grow old, and each node forgets in its own time.
+        # Counters and collections grow old, and each node purges their tombstones at its own time.
         faults=("crash", "split", "pause"),
         shape=Shape(
             nodes=3,
@@ -272,7 +273,7 @@ PROFILES: Final[dict[str, Profile]] = {
         horizons_ms=(6 * 3_600_000, 7 * 3_600_000, 24 * 3_600_000),
     ),
     "proofs": Profile(
-        # Deletes are forgotten within seconds, between the faults.
+        # Tombstones are purged within seconds, between the faults.
         faults=(*NETWORK, "crash", "pause", "power_cut", "wiped", "restored"),
         shape=Shape(exchange_interval_ms=300),
         nodes=(3, 3, 5),
@@ -291,7 +292,7 @@ PROFILES: Final[dict[str, Profile]] = {
     # No node is lost, because a key with two replicas would never have a quorum again.
     "copies": Profile(copies=(2, 4, 5), core=0.0),
     "wide": Profile(
-        # Most requests are asked of nodes that hold no replica, and go to several coordinators at once.
+        # Most requests go to nodes that hold no replica, and from there to several coordinators.
         faults=("split", "pause", "crash", "slow"),
         shape=Shape(nodes=7),
         workloads=("wide", "wide", "batches", "mixed"),
@@ -314,7 +315,7 @@ PROFILES: Final[dict[str, Profile]] = {
     ),
     "types": Profile(faults=("split", "crash", "pause", "clock", "power_cut"), workloads=("types",)),
     "queues": Profile(
-        # With six nodes both sides of a split often have a quorum.
+        # With six nodes both sides of a network partition often have a quorum.
         faults=("split", "crash", "pause", "clock", "power_cut"),
         workloads=("queues",),
         nodes=(3, 6, 6),
@@ -343,7 +344,7 @@ PROFILES: Final[dict[str, Profile]] = {
         reaches=("layout changed",),
     ),
     "slots": Profile(
-        # Keys are placed by their slots of Redis Cluster, through faults and while data moves.
+        # Keys are placed by their Redis Cluster slots, during faults and rebalancing.
         shape=Shape(spares=1, slots=True),
         workloads=(*DEFAULT_WORKLOADS, "wide", "flushes", "types"),
         horizon_s=3.0,
@@ -351,7 +352,8 @@ PROFILES: Final[dict[str, Profile]] = {
         rearrangements=2,
     ),
     "exact": Profile(
-        # Most requests go to an exact bucket. A request outlasts a silent link, as with the shipped timeouts.
+        # Most requests go to a strongly consistent bucket. The request timeout exceeds the peer timeout, as
+        # it does by default.
         faults=(*NETWORK, *PROCESS, *DISK, "flip", "wiped", "restored"),
         sync=("always", "always", "always", "interval"),
         shape=Shape(spares=1, partitions=8, request_timeout_ms=800),
@@ -372,7 +374,7 @@ PROFILES: Final[dict[str, Profile]] = {
         rearrangements=2,
     ),
     "sites": Profile(
-        # Replicas share a zone with others, which pass writes and hints on to them.
+        # Replicas share a zone with others, which relay writes and hints to them.
         faults=("split", "crash", "pause", "reset", "wiped"),
         copies=(4, 5),
         nodes=(5, 6),
@@ -430,43 +432,45 @@ def draw_plan(
     if placement := placement or (rng.choice(chosen.placements) if chosen.placements else None):
         shape = replace(shape, placement=placement.name, vnodes=placement.vnodes)
     workload = WORKLOADS[rng.choice(chosen.workloads)]
-    calm = not faults or rng.random() < chosen.calm
-    skew_ms = 100 if "clock" in chosen.faults and not calm else 0
+    is_fault_free = not faults or rng.random() < chosen.calm
+    skew_ms = 100 if "clock" in chosen.faults and not is_fault_free else 0
     machines = len(shape.names)
-    plain = -(-operations // 5) if chosen.exact else operations
-    steps = workload.draw(rng, plain, clients=chosen.clients, nodes=machines, horizon_s=chosen.busy_s)
+    eventual_operations = -(-operations // 5) if chosen.exact else operations
+    steps = workload.draw(
+        rng, eventual_operations, clients=chosen.clients, nodes=machines, horizon_s=chosen.busy_s
+    )
     # Only this node may lose acknowledged data.
-    unlucky = rng.randrange(machines)
+    lossy_node = rng.randrange(machines)
     disturbances: tuple[Disturbance, ...] = ()
-    if not calm and not chosen.exact:
-        disturbances = _draw_faults(rng, chosen, shape, unlucky, skew_ms)
+    if not is_fault_free and not chosen.exact:
+        disturbances = _draw_faults(rng, chosen, shape, lossy_node, skew_ms)
     sessions = rng.choice((0, 1, 2, chosen.clients)) if chosen.sessions else 0
-    loses = not calm and "crash" in chosen.faults and rng.random() < chosen.core
+    loses = not is_fault_free and "crash" in chosen.faults and rng.random() < chosen.core
     plan = Plan(
         seed=seed,
         profile=profile,
         shape=shape,
-        weather=_draw_weather(rng, calm),
+        weather=_draw_weather(rng, is_fault_free),
         steps=steps,
         disturbances=disturbances,
         clients=chosen.clients,
         horizon_s=chosen.horizon_s,
         sync_s=rng.choice((0.0005, 0.002, 0.01)),
-        skew_ms=skew_ms if any(one.kind == "clock" for one in disturbances) else 0,
+        skew_ms=skew_ms if any(disturbance.kind == "clock" for disturbance in disturbances) else 0,
         sessions=sessions,
         http=rng.choice((0, 0, 0, 1, 2)),
         night_s=rng.uniform(0.1, 1.0) * chosen.night_s,
         proof_pause_s=chosen.proof_pause_s,
         rhythms=tuple(rng.choice(_GC_INTERVALS) for _ in range(machines)) if chosen.horizons_ms else (),
-        lost=(unlucky,) if loses and shape.nodes >= _NODES_FOR_LOSSES else (),
+        lost=(lossy_node,) if loses and shape.nodes >= _NODES_FOR_LOSSES else (),
     )
     if chosen.exact:
-        # Owners change only where nodes or links fail, so most runs have such faults beside the others.
+        # Leaders change only if nodes or links fail, so most runs have such faults besides the others.
         kinds = [
             *_draw_fault_kinds(rng, chosen.faults),
             *rng.sample(_OWNER_CHANGING_FAULTS, rng.randrange(3)),
         ]
-        return with_exact(plan, rng, () if calm else kinds, 2 * operations)
+        return with_exact(plan, rng, () if is_fault_free else kinds, 2 * operations)
     if not chosen.rearrangements:
         return plan
     changes = draw_rearrangements(rng, chosen.rearrangements, shape, chosen.busy_s, disturbances)
@@ -474,32 +478,32 @@ def draw_plan(
     return with_placement_changes(plan, rng, chosen.placements, chosen.busy_s) if chosen.placements else plan
 
 
-def _draw_weather(rng: random.Random, calm: bool) -> Weather:
+def _draw_weather(rng: random.Random, is_fault_free: bool) -> Weather:
     return Weather(
         latency_s=rng.choice((0.0002, 0.0005, 0.002, 0.008)),
-        slow=0.0 if calm else rng.choice((0.0, 0.0, 0.001, 0.01)),
+        slow=0.0 if is_fault_free else rng.choice((0.0, 0.0, 0.001, 0.01)),
         bytes_per_s=rng.choice((1e9, 1e8, 1e7)),
         torn=rng.choice((0.0, 0.02, 0.2)),
     )
 
 
 def _draw_faults(
-    rng: random.Random, profile: Profile, shape: Shape, unlucky: int, skew_ms: int
+    rng: random.Random, profile: Profile, shape: Shape, lossy_node: int, skew_ms: int
 ) -> tuple[Disturbance, ...]:
     kinds = _draw_fault_kinds(
         rng, [kind for kind in profile.faults if shape.nodes >= _NODES_FOR_LOSSES or kind not in LOSSES]
     )
-    found: list[Disturbance] = []
+    faults: list[Disturbance] = []
     for kind in kinds:
         for _ in range(rng.choice((1, 1, 2, 3))):
-            if kind in LOSSES and any(one.kind in LOSSES for one in found):
+            if kind in LOSSES and any(other.kind in LOSSES for other in faults):
                 continue
-            one = _draw_fault(rng, kind, profile, shape, unlucky, skew_ms)
-            some = [one, *_draw_repetitions(rng, one, profile)]
+            fault = _draw_fault(rng, kind, profile, shape, lossy_node, skew_ms)
+            series = [fault, *_draw_repetitions(rng, fault, profile)]
             if kind == "split" and rng.random() < _TWO_WAY_SHARE:
-                some += [replace(each, nodes=each.others, others=each.nodes) for each in some]
-            found += some
-    return tuple(sorted(found, key=lambda one: one.at_s))
+                series += [replace(each, nodes=each.others, others=each.nodes) for each in series]
+            faults += series
+    return tuple(sorted(faults, key=lambda fault: fault.at_s))
 
 
 def _draw_fault_kinds(rng: random.Random, kinds: Sequence[FaultKind]) -> list[FaultKind]:
@@ -512,7 +516,7 @@ def _draw_fault_kinds(rng: random.Random, kinds: Sequence[FaultKind]) -> list[Fa
 
 
 def _draw_fault(
-    rng: random.Random, kind: FaultKind, profile: Profile, shape: Shape, unlucky: int, skew_ms: int
+    rng: random.Random, kind: FaultKind, profile: Profile, shape: Shape, lossy_node: int, skew_ms: int
 ) -> Disturbance:
     at_s = rng.uniform(0.05, profile.busy_s * 0.9)
     lasts_s = rng.choice((0.1, 0.5, 1.0, 1.5)) * rng.uniform(0.5, 1.5)
@@ -523,52 +527,52 @@ def _draw_fault(
     if profile.horizon_s > 10:
         lasts_s *= profile.horizon_s / 2
     lasts_s = min(lasts_s, profile.horizon_s * 1.2 - at_s)
-    everybody = list(range(len(shape.names)))
-    nodes: tuple[int, ...] = (rng.choice(everybody),)
+    all_nodes = list(range(len(shape.names)))
+    nodes: tuple[int, ...] = (rng.choice(all_nodes),)
     others: tuple[int, ...] = ()
     amount = rng.getrandbits(30)
     if kind in NETWORK:
-        nodes, others = _draw_sides(rng, everybody, profile)
+        nodes, others = _draw_sides(rng, all_nodes, profile)
     elif kind == "clock":
         # The clock jumps to an offset within the allowed skew, and later back.
         amount = rng.choice((-1, 1)) * rng.randint(1, skew_ms)
     elif kind == "crash" and profile.night_s:
         # Only one node may be down for a night. If all were, the cluster would need its operator.
-        nodes = (unlucky,)
+        nodes = (lossy_node,)
     elif kind == "copied":
-        nodes, others = (unlucky,), ((unlucky + rng.randrange(1, len(everybody))) % len(everybody),)
+        nodes, others = (lossy_node,), ((lossy_node + rng.randrange(1, len(all_nodes))) % len(all_nodes),)
     elif kind in LOSSES or (kind == "power_cut" and shape.sync != "always" and profile.everybody < 1):
-        nodes = (unlucky,)
+        nodes = (lossy_node,)
     elif kind == "power_cut" and rng.random() < profile.everybody:
-        nodes = tuple(everybody)
+        nodes = tuple(all_nodes)
     return Disturbance(kind, at_s, lasts_s, nodes, others, amount)
 
 
-def _draw_repetitions(rng: random.Random, one: Disturbance, profile: Profile) -> Iterator[Disturbance]:
-    """Yield the repetitions of a split or a bit flip, each shortly after the previous one."""
-    times = {"split": profile.flaps, "flip": profile.rots}.get(one.kind, 1)
+def _draw_repetitions(rng: random.Random, fault: Disturbance, profile: Profile) -> Iterator[Disturbance]:
+    """Yield the repetitions of a network partition or a bit flip, each shortly after the previous."""
+    times = {"split": profile.flaps, "flip": profile.rots}.get(fault.kind, 1)
     for _ in range(times - 1):
-        at_s = one.at_s + one.lasts_s + rng.uniform(0.02, 0.5 if one.kind == "split" else 0.15)
+        at_s = fault.at_s + fault.lasts_s + rng.uniform(0.02, 0.5 if fault.kind == "split" else 0.15)
         if at_s >= profile.horizon_s:
             return
-        one = replace(one, at_s=at_s, amount=rng.getrandbits(30))
-        yield one
+        fault = replace(fault, at_s=at_s, amount=rng.getrandbits(30))
+        yield fault
 
 
 def _draw_sides(
-    rng: random.Random, everybody: list[int], profile: Profile
+    rng: random.Random, all_nodes: list[int], profile: Profile
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Draw the senders and the receivers of a network fault.
 
-    The sides are two nodes, one node and the rest, or two groups. A partial split leaves one node out.
+    The sides are two nodes, one node and the rest, or two groups. A partial partition leaves one node out.
     """
     if profile.camp:
-        return profile.camp, tuple(number for number in everybody if number not in profile.camp)
-    shuffled = rng.sample(everybody, len(everybody))
+        return profile.camp, tuple(number for number in all_nodes if number not in profile.camp)
+    shuffled = rng.sample(all_nodes, len(all_nodes))
     if profile.partial and rng.random() < profile.partial:
         shuffled = shuffled[: max(2, len(shuffled) - 1)]
     way = rng.randrange(3)
-    if way == 0 or len(everybody) < 3:
+    if way == 0 or len(all_nodes) < 3:
         return (shuffled[0],), (shuffled[1],)
     size = 1 if way == 1 else rng.randint(1, len(shuffled) // 2)
     return tuple(shuffled[:size]), tuple(shuffled[size:])

@@ -1,4 +1,9 @@
-"""Injects the faults of a plan at their times, and records them in the history."""
+"""Injects the faults of a plan at their times, and records them in the history.
+
+Each kind of fault has a pair of methods, ``_begin_KIND`` and ``_end_KIND``, which take the planned fault (a
+``Disturbance``). ``_begin_KIND`` returns False if the fault cannot be applied, or a string for
+``Fault.detail``.
+"""
 
 from __future__ import annotations
 
@@ -65,11 +70,13 @@ class Nemesis:
         loop = self._cluster.loop
         began_s = loop.now_s
         acts: list[tuple[float, int, Callable[[], None]]] = []
-        for number, one in zip(self._numbers, disturbances, strict=False):
-            if one.kind == "restored":
-                acts.append((one.at_s / 2, len(acts), partial(self.back_up, self._names[one.nodes[0]])))
-            acts.append((one.at_s, len(acts), partial(self._begin, number, one)))
-            acts.append((one.at_s + one.lasts_s, len(acts), partial(self._end, number, one)))
+        for number, planned in zip(self._numbers, disturbances, strict=False):
+            if planned.kind == "restored":
+                acts.append(
+                    (planned.at_s / 2, len(acts), partial(self.back_up, self._names[planned.nodes[0]]))
+                )
+            acts.append((planned.at_s, len(acts), partial(self._begin, number, planned)))
+            acts.append((planned.at_s + planned.lasts_s, len(acts), partial(self._end, number, planned)))
         for at_s, _, act in sorted(acts, key=lambda act: act[:2]):
             await asyncio.sleep(max(0.0, began_s + at_s - loop.now_s))
             act()
@@ -91,121 +98,121 @@ class Nemesis:
                 # Trigger garbage collection, because its own timer of a minute would miss most of the night.
                 self._cluster.loop.post(node.process, self._cluster.loop.now_s, node.node.collect)
 
-    def _begin(self, number: int, one: Disturbance) -> None:
-        names = tuple(self._names[index] for index in one.nodes)
-        others = tuple(self._names[index] for index in one.others)
-        begun = getattr(self, f"_begin_{one.kind}")(one, names, others)
+    def _begin(self, number: int, planned: Disturbance) -> None:
+        names = tuple(self._names[index] for index in planned.nodes)
+        others = tuple(self._names[index] for index in planned.others)
+        begun = getattr(self, f"_begin_{planned.kind}")(planned, names, others)
         if begun is False:
             return
-        start_ms = NOT_YET if one.kind == "sync_failed" else self._now_ms()
-        fault = Fault(one.kind, start_ms, -1, names, others, begun if isinstance(begun, str) else "")
+        start_ms = NOT_YET if planned.kind == "sync_failed" else self._now_ms()
+        fault = Fault(planned.kind, start_ms, -1, names, others, begun if isinstance(begun, str) else "")
         self._active_faults[number] = fault
         self._history.add(fault)
-        if one.kind in DOWN:
+        if planned.kind in DOWN:
             for name in names:
                 # A replaced disk stays the cause, even if the node crashes before it serves again.
                 before = self.last_end.get(name)
-                if before is None or before.kind not in REPLACED or one.kind in REPLACED:
+                if before is None or before.kind not in REPLACED or planned.kind in REPLACED:
                     self.last_end[name] = fault
-        self._cluster.trace.note("fault", one.kind, *names, *others)
-        self._sometimes.see(f"fault {one.kind}")
+        self._cluster.trace.note("fault", planned.kind, *names, *others)
+        self._sometimes.see(f"fault {planned.kind}")
 
-    def _end(self, number: int, one: Disturbance) -> None:
+    def _end(self, number: int, planned: Disturbance) -> None:
         fault = self._active_faults.pop(number, None)
         if fault is None:
             return
-        getattr(self, f"_end_{one.kind}")(one, fault)
+        getattr(self, f"_end_{planned.kind}")(planned, fault)
         fault.end_ms = self._now_ms()
         if fault.start_ms == NOT_YET:
             # No sync came that could fail, so the fault was only a restart.
             fault.kind, fault.start_ms, fault.detail = "crash", fault.end_ms, ""
-        self._cluster.trace.note("over", one.kind, *fault.nodes, *fault.others)
+        self._cluster.trace.note("over", planned.kind, *fault.nodes, *fault.others)
 
     # The network.
 
     def _paths(self, senders: tuple[str, ...], receivers: tuple[str, ...]) -> list[tuple[str, str]]:
         hosts = self._cluster.nodes
-        return [(hosts[one].host, hosts[other].host) for one in senders for other in receivers]
+        return [(hosts[sender].host, hosts[receiver].host) for sender in senders for receiver in receivers]
 
-    def _begin_split(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
+    def _begin_split(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         for path in self._paths(names, others):
             self._cluster.network.close_path(*path)
 
-    def _end_split(self, one: Disturbance, fault: Fault) -> None:
+    def _end_split(self, planned: Disturbance, fault: Fault) -> None:
         for path in self._paths(fault.nodes, fault.others):
             self._cluster.network.open_path(*path)
 
-    def _begin_slow(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
+    def _begin_slow(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         for sender, receiver in self._paths(names, others):
             path = self._cluster.network.path(sender, receiver)
             usual = self._cluster.network.weather
             path.weather = Weather(usual.latency_s * _SLOW_PATH_FACTOR, 0.05, usual.bytes_per_s / 100, 0.2)
 
-    def _end_slow(self, one: Disturbance, fault: Fault) -> None:
+    def _end_slow(self, planned: Disturbance, fault: Fault) -> None:
         for sender, receiver in self._paths(fault.nodes, fault.others):
             self._cluster.network.path(sender, receiver).weather = self._cluster.network.weather
 
-    def _begin_clog(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
+    def _begin_clog(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         for sender, receiver in self._paths(names, others):
             path = self._cluster.network.path(sender, receiver)
-            path.clogged_until_s = max(path.clogged_until_s, self._cluster.loop.now_s + one.lasts_s)
+            path.clogged_until_s = max(path.clogged_until_s, self._cluster.loop.now_s + planned.lasts_s)
 
-    def _end_clog(self, one: Disturbance, fault: Fault) -> None:
+    def _end_clog(self, planned: Disturbance, fault: Fault) -> None:
         """Do nothing, because a clog ends by itself."""
 
-    def _begin_reset(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_reset(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         paths = self._paths(names, others)
         return sum(self._cluster.network.reset(*path) for path in paths) > 0
 
-    def _end_reset(self, one: Disturbance, fault: Fault) -> None:
+    def _end_reset(self, planned: Disturbance, fault: Fault) -> None:
         """Do nothing, because a reset has no duration."""
 
     # Processes.
 
-    def _begin_crash(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_crash(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         node = self._cluster.nodes[names[0]]
         if not node.alive:
             return False
-        if one.amount % 3 == 0 and node.up:
+        if planned.amount % 3 == 0 and node.up:
             # Crash in one of the next disk operations. If none comes, ``_restart`` kills the node.
             script = node.disk.script
-            node.disk.crash_before(script.counted + one.amount % 7, taken=one.amount % 50)
+            node.disk.crash_before(script.counted + planned.amount % 7, taken=planned.amount % 50)
         else:
             node.kill()
         return True
 
-    def _end_crash(self, one: Disturbance, fault: Fault) -> None:
+    def _end_crash(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
-    def _begin_power_cut(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_power_cut(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         nodes = [self._cluster.nodes[name] for name in names if self._cluster.nodes[name].alive]
         if len(nodes) < len(names):
             return False
         for node in nodes:
-            node.power_cut(random.Random(one.amount))
+            node.power_cut(random.Random(planned.amount))
         return True
 
-    def _end_power_cut(self, one: Disturbance, fault: Fault) -> None:
+    def _end_power_cut(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
-    def _begin_pause(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_pause(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         node = self._cluster.nodes[names[0]]
         if not node.alive or node.process.paused:
             return False
         node.pause()
         return True
 
-    def _end_pause(self, one: Disturbance, fault: Fault) -> None:
-        # The node may have been restarted and paused again. That later pause must go on.
+    def _end_pause(self, planned: Disturbance, fault: Fault) -> None:
+        # The node may have been restarted and paused again. That later pause must continue.
         later = (other for other in self._active_faults.values() if other.start_ms > fault.start_ms)
         if not any(other.kind == "pause" and other.nodes == fault.nodes for other in later):
             self._cluster.nodes[fault.nodes[0]].resume()
 
-    def _begin_clock(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> str:
-        self._cluster.nodes[names[0]].clock.offset_ms = one.amount
-        return str(one.amount)
+    def _begin_clock(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> str:
+        self._cluster.nodes[names[0]].clock.offset_ms = planned.amount
+        return str(planned.amount)
 
-    def _end_clock(self, one: Disturbance, fault: Fault) -> None:
+    def _end_clock(self, planned: Disturbance, fault: Fault) -> None:
         # Another fault of the same clock may still last.
         name = fault.nodes[0]
         left = [
@@ -216,13 +223,15 @@ class Nemesis:
     # Disks.
 
     def _begin_sync_failed(
-        self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]
+        self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]
     ) -> str | bool:
         node = self._cluster.nodes[names[0]]
         if not node.up:
             return False
-        store = "hints" if one.amount % 4 == 0 else "data"
-        node.disk.inject(DiskFault("sync", errno.EIO, path=self._files_of(store), loses=bool(one.amount % 2)))
+        store = "hints" if planned.amount % 4 == 0 else "data"
+        node.disk.inject(
+            DiskFault("sync", errno.EIO, path=self._files_of(store), loses=bool(planned.amount % 2))
+        )
         node.disk.script.on_fault = partial(self._on_disk_fault, node.name)
         return store
 
@@ -246,7 +255,7 @@ class Nemesis:
                 fault.start_ms = self._now_ms()
                 return
 
-    def _end_sync_failed(self, one: Disturbance, fault: Fault) -> None:
+    def _end_sync_failed(self, planned: Disturbance, fault: Fault) -> None:
         # Restart the node, as an operator would.
         node = self._cluster.nodes[fault.nodes[0]]
         node.disk.clear_faults()
@@ -254,34 +263,38 @@ class Nemesis:
             node.kill()
         self._restart(fault)
 
-    def _begin_full(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> str | bool:
+    def _begin_full(
+        self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]
+    ) -> str | bool:
         if any(other.kind == "full" and other.nodes == names for other in self._active_faults.values()):
             return False
         disk = self._cluster.nodes[names[0]].disk
-        if one.amount % 4 == 0:
+        if planned.amount % 4 == 0:
             # No byte fits, even after a file is deleted.
             disk.capacity_bytes = 0
             return "0"
-        disk.capacity_bytes = sum(len(disk.content(path)) for path in disk.paths()) + one.amount % _ROOM_BYTES
+        disk.capacity_bytes = (
+            sum(len(disk.content(path)) for path in disk.paths()) + planned.amount % _ROOM_BYTES
+        )
         return ""
 
-    def _end_full(self, one: Disturbance, fault: Fault) -> None:
+    def _end_full(self, planned: Disturbance, fault: Fault) -> None:
         self._cluster.nodes[fault.nodes[0]].disk.capacity_bytes = UNLIMITED
 
-    def _begin_eio(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
+    def _begin_eio(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> None:
         disk = self._cluster.nodes[names[0]].disk
-        kind = "write" if one.amount % 4 == 0 else "read"
-        disk.inject(DiskFault(kind, errno.EIO, path="*.segment", skip=one.amount % 5, times=3))
+        kind = "write" if planned.amount % 4 == 0 else "read"
+        disk.inject(DiskFault(kind, errno.EIO, path="*.segment", skip=planned.amount % 5, times=3))
 
-    def _end_eio(self, one: Disturbance, fault: Fault) -> None:
+    def _end_eio(self, planned: Disturbance, fault: Fault) -> None:
         self._cluster.nodes[fault.nodes[0]].disk.clear_faults()
 
-    def _begin_flip(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
-        return self._flip_bits(names[0], random.Random(one.amount))
+    def _begin_flip(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+        return self._flip_bits(names[0], random.Random(planned.amount))
 
-    def _end_flip(self, one: Disturbance, fault: Fault) -> None:
+    def _end_flip(self, planned: Disturbance, fault: Fault) -> None:
         # Flip more bits. The damage stays until it is repaired.
-        self._flip_bits(fault.nodes[0], random.Random(one.amount + 1))
+        self._flip_bits(fault.nodes[0], random.Random(planned.amount + 1))
 
     def _flip_bits(self, name: str, rng: random.Random) -> bool:
         """Flip bits on a node's disk. Returns False if it has no data."""
@@ -302,12 +315,12 @@ class Nemesis:
             node.disk.flip(path, rng.randrange(first, size), 1 << rng.randrange(8))
         return True
 
-    def _begin_derived(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_derived(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         node = self._cluster.nodes[names[0]]
         if not node.alive:
             return False
         node.kill()
-        rng = random.Random(one.amount)
+        rng = random.Random(planned.amount)
         for path in node.disk.paths():
             if path.endswith(".keydir") and (content := node.disk.content(path)):
                 if rng.random() < 0.3:
@@ -316,37 +329,37 @@ class Nemesis:
                     node.disk.damage(path, rng.randrange(len(content)), bytes([rng.randrange(256)]))
         return True
 
-    def _end_derived(self, one: Disturbance, fault: Fault) -> None:
+    def _end_derived(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
-    def _begin_wiped(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
-        if not self._replace_disk(names[0], one, SimFiles()):
+    def _begin_wiped(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+        if not self._replace_disk(names[0], planned, SimFiles()):
             return False
         # The node gets a new identity record, so the others would refuse an older backup.
         self._backups.pop(names[0], None)
         return True
 
-    def _end_wiped(self, one: Disturbance, fault: Fault) -> None:
+    def _end_wiped(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
     def _begin_restored(
-        self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]
+        self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]
     ) -> str | bool:
         at_ms, disk = self._backups.get(names[0], (0.0, None))
-        if disk is None or not self._replace_disk(names[0], one, disk.fork()):
+        if disk is None or not self._replace_disk(names[0], planned, disk.fork()):
             return False
-        # An exact bucket cannot tell an old disk from the right one, so the operator must say it.
+        # A strongly consistent bucket cannot detect an outdated disk, so the operator must declare it.
         self._cluster.nodes[names[0]].accepts = "accept_loss" if self._cluster.shape.exact_n else ""
         return str(at_ms)
 
-    def _end_restored(self, one: Disturbance, fault: Fault) -> None:
+    def _end_restored(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
-    def _begin_copied(self, one: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
+    def _begin_copied(self, planned: Disturbance, names: tuple[str, ...], others: tuple[str, ...]) -> bool:
         """Replace a node's disk with a copy of another node's."""
-        return self._replace_disk(names[0], one, self._copy_disk(others[0]))
+        return self._replace_disk(names[0], planned, self._copy_disk(others[0]))
 
-    def _end_copied(self, one: Disturbance, fault: Fault) -> None:
+    def _end_copied(self, planned: Disturbance, fault: Fault) -> None:
         self._restart(fault)
 
     def back_up(self, name: str) -> None:
@@ -358,14 +371,14 @@ class Nemesis:
         disk.capacity_bytes = UNLIMITED
         return disk
 
-    def _replace_disk(self, name: str, one: Disturbance, disk: SimFiles) -> bool:
+    def _replace_disk(self, name: str, planned: Disturbance, disk: SimFiles) -> bool:
         node = self._cluster.nodes[name]
         if not node.alive or not self.may_lose(name):
             return False
-        if one.amount % 2:
+        if planned.amount % 2:
             node.kill()
         else:
-            node.power_cut(random.Random(one.amount))
+            node.power_cut(random.Random(planned.amount))
         for number, fault in list(self._active_faults.items()):
             if fault.kind == "full" and name in fault.nodes:
                 # The new disk is not full.

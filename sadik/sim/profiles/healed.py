@@ -20,7 +20,7 @@ from sadik.sim.runtime.outside import true_ms
 _ATTEMPTS: Final = 8
 """The attempts for each request after healing.
 
-An old packet may still be in flight, and the repair of an unreadable record takes two rounds of exchange.
+An old packet may still be in flight, and repairing an unreadable record takes two anti-entropy rounds.
 """
 _PAUSE_S: Final = 0.1
 """The pause after the first attempt; later ones are longer. A broken link is back in half a second."""
@@ -171,7 +171,7 @@ class FinalRequests:
         operations = self._history.operations
         asked = len(operations)
         await client.take(Step(client.number, 0, "rmw", (key,), node))
-        return all(one.outcome == "done" for one in operations[asked:])
+        return all(operation.outcome == "done" for operation in operations[asked:])
 
     async def _run_client(self, number: int, what: str, ask: Callable[[SimClient], Awaitable[None]]) -> None:
         client = self._new_client(self._plan.clients + number)

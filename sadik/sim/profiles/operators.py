@@ -1,4 +1,4 @@
-"""Draws changes of the layout from a seed, and carries them out while clients work."""
+"""Generates layout changes from a seed, and performs them as an operator while clients work."""
 
 from __future__ import annotations
 
@@ -43,25 +43,27 @@ def draw_rearrangements(
     inside = list(range(shape.nodes))
     outside = list(range(shape.nodes, len(shape.names)))
     may_leave = shape.nodes - shape.replicas
-    found: list[Rearrangement] = []
+    changes: list[Rearrangement] = []
     times = sorted(rng.uniform(0.1, 0.8) * busy_s for _ in range(rng.randint(1, most)))
-    for place, at_s in enumerate(times):
-        if found and not found[-1].commits:
-            at_s = found[-1].at_s + rng.uniform(0.02, 0.1)
+    for index, at_s in enumerate(times):
+        if changes and not changes[-1].commits:
+            at_s = changes[-1].at_s + rng.uniform(0.02, 0.1)
         actions: list[Rearranging] = ["weight"]
         actions += ["join", "join", "replace", "replace"] if outside else []
         actions += ["leave", "leave"] if may_leave else []
-        if found and found[-1].action != "revert" and found[-1].commits:
+        if changes and changes[-1].action != "revert" and changes[-1].commits:
             actions += ["revert"]
-        if outside and found and not found[-1].commits:
+        if outside and changes and not changes[-1].commits:
             # Replace two nodes in one commit, so that most replicas of some partitions are new.
             actions = ["replace"]
         action = rng.choice(actions)
         node, other = rng.choice(inside), -1
         down = [
-            one.nodes[0]
-            for one in disturbances
-            if one.kind in DOWN and one.at_s < at_s < one.at_s + one.lasts_s and one.nodes[0] in inside
+            fault.nodes[0]
+            for fault in disturbances
+            if fault.kind in DOWN
+            and fault.at_s < at_s < fault.at_s + fault.lasts_s
+            and fault.nodes[0] in inside
         ]
         if action in ("leave", "replace") and down and rng.random() < 0.7:
             # Operators mostly replace nodes that are down.
@@ -78,14 +80,14 @@ def draw_rearrangements(
             inside[inside.index(node)] = other
             outside.append(node)
         elif action == "revert":
-            at_s, node = min(at_s, found[-1].at_s + rng.uniform(0.05, 1.0)), -1
+            at_s, node = min(at_s, changes[-1].at_s + rng.uniform(0.05, 1.0)), -1
         capacity = rng.choice(_CAPACITIES) if action in ("join", "weight") else 0
         if action == "weight":
             capacity = capacity or 100
         asked = rng.randrange(len(shape.names))
-        commits = action == "revert" or place == len(times) - 1 or rng.random() < 0.5
-        found.append(Rearrangement(at_s, action, node, other, capacity, asked, commits))
-    return tuple(found)
+        commits = action == "revert" or index == len(times) - 1 or rng.random() < 0.5
+        changes.append(Rearrangement(at_s, action, node, other, capacity, asked, commits))
+    return tuple(changes)
 
 
 def with_placement_changes(
@@ -94,10 +96,10 @@ def with_placement_changes(
     """Add one or two changes of the placement to a plan, drawn from ``placements``."""
     changes, last = list(plan.rearrangements), plan.shape.chosen_placement
     for at_s in sorted(rng.uniform(0.1, 0.8) * busy_s for _ in range(rng.randint(1, 2))):
-        last = rng.choice([one for one in placements if one != last])
+        last = rng.choice([placement for placement in placements if placement != last])
         asked = rng.randrange(len(plan.shape.names))
         changes.append(Rearrangement(at_s, "placement", asked=asked, placement=last.name, vnodes=last.vnodes))
-    return replace(plan, rearrangements=tuple(sorted(changes, key=lambda one: one.at_s)))
+    return replace(plan, rearrangements=tuple(sorted(changes, key=lambda change: change.at_s)))
 
 
 async def change_layout(
@@ -134,7 +136,7 @@ class Operators:
     async def run(self, changes: Sequence[Rearrangement]) -> None:
         """Request each change at its time, and return when all are answered or given up."""
         began_s = self._cluster.loop.now_s
-        await asyncio.gather(*(self._carry_out(one, began_s + one.at_s) for one in changes))
+        await asyncio.gather(*(self._carry_out(change, began_s + change.at_s) for change in changes))
 
     async def give_up(self, name: str) -> None:
         """Remove a lost node from the layout and the members. A spare replaces it, if there is one.
@@ -153,35 +155,35 @@ class Operators:
                     self._history.add(Removed(name, self._now_ms()))
                     return
             elif layout.is_settled and not state.staged:
-                out = [one.name for one in self._cluster.up() if one.name not in layout.names]
+                out = [machine.name for machine in self._cluster.up() if machine.name not in layout.names]
                 other = self._names.index(out[0]) if out else -1
-                one = Rearrangement(0, "replace" if out else "leave", number, other)
-                await self._carry_out(one, self._cluster.loop.now_s)
+                removal = Rearrangement(0, "replace" if out else "leave", number, other)
+                await self._carry_out(removal, self._cluster.loop.now_s)
             elif state.staged or (layout.step == COPYING and name in layout.names):
-                # Revert first: staged changes may conflict, and a move to the lost node would never end.
+                # Revert first: staged changes may conflict, and rebalancing to the lost node would never end.
                 await self._carry_out(Rearrangement(0, "revert"), self._cluster.loop.now_s)
             await asyncio.sleep(_PAUSE_S)
         raise NotInTime(f"not within {_REMOVAL_TIMEOUT_S} s: the layout is without {name}")
 
-    async def _carry_out(self, one: Rearrangement, at_s: float) -> None:
+    async def _carry_out(self, planned: Rearrangement, at_s: float) -> None:
         await asyncio.sleep(at_s - self._cluster.loop.now_s)
-        nodes = tuple(self._names[number] for number in (one.node, one.other) if number >= 0)
-        change = LayoutChange(one.action, nodes, self._now_ms())
+        nodes = tuple(self._names[number] for number in (planned.node, planned.other) if number >= 0)
+        change = LayoutChange(planned.action, nodes, self._now_ms())
         self._history.add(change)
-        turn = one.asked
+        turn = planned.asked
         for _ in range(_ATTEMPTS):
             if (asked := self._next_serving_node(turn)) is not None:
                 change.by = asked.name
-                change.outcome, change.reason, change.version = await self._ask(asked, one)
+                change.outcome, change.reason, change.version = await self._ask(asked, planned)
                 change.end_ms = self._now_ms()
-                facts = (change.by, one.action, *nodes, change.outcome, change.reason)
-                self._cluster.trace.note("operator", *facts)
+                details = (change.by, planned.action, *nodes, change.outcome, change.reason)
+                self._cluster.trace.note("operator", *details)
                 if change.outcome == "done":
                     break
                 turn += change.outcome == "unknown"
             await asyncio.sleep(_PAUSE_S)
-        done = "layout reverted" if one.action == "revert" else "layout changed"
-        self._sometimes.see(done, int(change.outcome == "done" and one.commits))
+        done = "layout reverted" if planned.action == "revert" else "layout changed"
+        self._sometimes.see(done, int(change.outcome == "done" and planned.commits))
         self._sometimes.see("layout change refused", int(change.outcome == "refused"))
 
     def _next_serving_node(self, number: int) -> SimNode | None:
@@ -189,30 +191,34 @@ class Operators:
         nodes = (self._cluster.nodes[name] for name in names)
         return next((node for node in nodes if node.up and not node.process.paused), None)
 
-    async def _ask(self, node: SimNode, one: Rearrangement) -> tuple[Outcome, str, int]:
+    async def _ask(self, node: SimNode, planned: Rearrangement) -> tuple[Outcome, str, int]:
         """Ask one node for a change. Returns the outcome, its reason, and the layout's version."""
-        work = self._apply_change(node.node, one)
+        work = self._apply_change(node.node, planned)
         task = self._cluster.loop.spawn(node.process, work, "operator")
         await asyncio.wait([task], timeout=_REPLY_TIMEOUT_S)
         if task.done() and not isinstance(task.exception(), CrashPoint):
             return task.result()
         return "unknown", "no answer in time", 0
 
-    async def _apply_change(self, node: FullNode, one: Rearrangement) -> tuple[Outcome, str, int]:
-        change: dict[str, Any] = {"action": one.action, "node": self._names[one.node]}
-        if one.action == "placement":
-            change = {"action": one.action, "placement": one.placement, "vnodes": one.vnodes or None}
-        if one.other >= 0:
-            change["with"] = self._names[one.other]
-        if one.capacity:
-            change["capacity"] = one.capacity
+    async def _apply_change(self, node: FullNode, planned: Rearrangement) -> tuple[Outcome, str, int]:
+        change: dict[str, Any] = {"action": planned.action, "node": self._names[planned.node]}
+        if planned.action == "placement":
+            change = {
+                "action": planned.action,
+                "placement": planned.placement,
+                "vnodes": planned.vnodes or None,
+            }
+        if planned.other >= 0:
+            change["with"] = self._names[planned.other]
+        if planned.capacity:
+            change["capacity"] = planned.capacity
         try:
-            if one.action == "resize":
+            if planned.action == "resize":
                 await node.bucket_changes.set_properties(
-                    EXACT, BucketProperties(n=one.copies, consistent=True)
+                    EXACT, BucketProperties(n=planned.copies, consistent=True)
                 )
                 return "done", "", 0
-            document = await change_layout(node.administration, change, commits=one.commits)
+            document = await change_layout(node.administration, change, commits=planned.commits)
         except SadikError as error:
             return "unknown" if getattr(error, "maybe_applied", False) else "refused", str(error), 0
         return "done", "", document["version"]

@@ -23,7 +23,7 @@ from sadik.sim.records.trace import EventLog
 from sadik.sim.runtime.loop import SimulationError, VirtualLoop, run
 
 _COLLECT_EVERY = 20
-"""Runs between two collections of garbage, which take some ten milliseconds."""
+"""The number of runs between two passes of Python's garbage collector, which take tens of ms."""
 
 
 @dataclass(slots=True)
@@ -31,11 +31,11 @@ class Result:
     """The verdict on one run, with its log's hash and its counts.
 
     Attributes:
-        violations: The promises that were broken; empty for a clean run.
+        violations: The invariants that were violated; empty for a clean run.
         hash: Hash of the event log, the same whenever the seed runs.
         counts: Rare states reached, by name (``sometimes.py``).
-        virtual_s: Seconds that passed in the simulated world.
-        cpu_s: Seconds of processor time.
+        virtual_s: Seconds of virtual time.
+        cpu_s: Seconds of CPU time.
     """
 
     seed: int
@@ -132,7 +132,7 @@ async def _run_world(world: World) -> None:
     try:
         await world.live()
     finally:
-        # What is torn down from here on is no part of the run.
+        # The teardown from here on is not part of the run.
         world.trace.stop()
 
 
@@ -164,7 +164,7 @@ def without_gc() -> Iterator[None]:
     was_on = gc.isenabled()
     gc.disable()
     if not _runs:
-        # Objects that exist before the first run stay for good, so later passes can skip them.
+        # Objects that exist before the first run are permanent, so later passes can skip them.
         gc.collect()
         gc.freeze()
     try:

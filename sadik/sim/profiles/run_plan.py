@@ -85,9 +85,9 @@ class Rearrangement:
 
     Attributes:
         at_s: Seconds since the first phase began.
-        action: As ``Administration`` names it. ``revert`` takes back what is staged, or still being copied.
-            ``resize`` gives the exact bucket so many ``copies``. ``placement`` changes to ``placement`` with
-            ``vnodes``, 0 for its default.
+        action: As ``Administration`` names it. ``revert`` cancels what is staged, or still being copied.
+            ``resize`` sets N of the strongly consistent bucket to ``copies``. ``placement`` changes to
+            ``placement`` with ``vnodes``, 0 for its default.
         node: The number of the node that changes; -1 for none.
         other: The number of the node that replaces it; -1 for none.
         capacity: The capacity for ``join`` and ``weight``; 0 for the default.
@@ -120,13 +120,13 @@ class Plan:
         skew_ms: The largest initial error of a clock.
         sessions: The number of clients, from the first one, that use sessions of the Python client.
         http: The number of clients, from the last one, that use HTTP for requests with contexts.
-        night_s: The time at which wall clocks race through a night, so that deletes are forgotten; 0 for
-            never.
+        night_s: The time at which a *night* begins: wall clocks fast-forward by eight hours, so that
+            tombstones are purged. 0 for never.
         rhythms: For each node, the steps of the night between two garbage collections; empty for every step.
         lost: The numbers of the nodes that never come back.
         rearrangements: The changes of the layout.
-        exact_steps: The steps of the exact bucket's clients.
-        proof_pause_s: The pause of proofs that deletes may be forgotten; 0 for that of real nodes.
+        exact_steps: The steps of the strongly consistent bucket's clients.
+        proof_pause_s: The pause of the proofs that tombstones may be purged; 0 for the default.
     """
 
     seed: int
@@ -159,7 +159,7 @@ def encode_plan(plan: Plan) -> bytes:
         value = getattr(plan, field.name)
         text = msgspec.json.encode(value).decode()
         if value and field.name in ("steps", "disturbances", "rearrangements", "exact_steps"):
-            text = "[\n  " + ",\n  ".join(msgspec.json.encode(one).decode() for one in value) + "\n ]"
+            text = "[\n  " + ",\n  ".join(msgspec.json.encode(entry).decode() for entry in value) + "\n ]"
         lines.append(f' "{field.name}": {text}')
     return ("{\n" + ",\n".join(lines) + "\n}\n").encode()
 

@@ -1,7 +1,8 @@
 """Shrinks a failing plan to fewer faults, nodes and steps that still break the same invariant.
 
-Delta debugging (Zeller): leave out halves, then quarters, and so on to single parts. A smaller plan is
-another run, with other delays, so what is left is not always the smallest; it is short enough to read.
+This is delta debugging (Zeller): remove halves, then quarters, and so on down to single parts. A smaller plan
+is a different run, with different delays, so the result is not always minimal, but it is short enough to
+read.
 """
 
 from __future__ import annotations
@@ -126,11 +127,11 @@ def _with_nodes(plan: Plan, nodes: int, spares: int) -> Plan:
         return (number - plan.shape.nodes + nodes) % (nodes + spares)
 
     kept = []
-    for one in plan.disturbances:
-        struck = tuple(dict.fromkeys(map(renumbered, one.nodes)))
-        others = tuple(dict.fromkeys(other for other in map(renumbered, one.others) if other not in struck))
-        if others or not one.others:
-            kept.append(replace(one, nodes=struck, others=others))
+    for fault in plan.disturbances:
+        struck = tuple(dict.fromkeys(map(renumbered, fault.nodes)))
+        others = tuple(dict.fromkeys(other for other in map(renumbered, fault.others) if other not in struck))
+        if others or not fault.others:
+            kept.append(replace(fault, nodes=struck, others=others))
     changes = []
     may_leave = nodes - shape.replicas
     for change in plan.rearrangements:

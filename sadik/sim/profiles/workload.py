@@ -99,11 +99,11 @@ BLIND: Final = Workload((("set", 5), ("get", 3), ("read", 2)), keys=6)
 OVERWRITES: Final = Workload((("set", 1),), keys=3)
 """Only SET, so no read repairs a replica between two writes."""
 CONTENTION: Final = Workload((("rmw", 8), ("forge", 1), ("read", 2)), keys=2)
-"""Clients read, think and write the same key, so siblings come and go."""
+"""Clients concurrently read and write the same keys, so siblings appear and are resolved."""
 RECREATION: Final = Workload((("set", 3), ("rmw", 2), ("del", 2), ("delete", 3), ("read", 3)), keys=4)
-"""Keys are deleted and made again."""
+"""Keys are deleted and recreated."""
 REMOVALS: Final = Workload((("set", 3), ("rmw", 2), ("del", 3), ("delete", 2), ("read", 3)), keys=20)
-"""Deleted keys rest for long enough to be forgotten."""
+"""Deleted keys stay untouched for long enough that their tombstones are purged."""
 EXPIRY: Final = Workload(
     (("set", 3), ("rmw", 2), ("expire", 2), ("read", 3), ("get", 1)), keys=5, ttl_ms=(200, 3000), mortal=0.6
 )

@@ -35,7 +35,7 @@ class ProgramNetwork(Network):
         return listener
 
     async def connect(self, factory: Factory, host: str, port: int) -> tuple[SimulatedStream, Any]:
-        hosts = {name: one for one, name in self.names.items()}
+        hosts = {name: machine_host for machine_host, name in self.names.items()}
         try:
             return await super().connect(
                 factory, *self._targets.get(_key(host, port), (hosts.get(host, host), port))

@@ -1,7 +1,8 @@
 """Runs the nodes of ``open_node`` on simulated machines.
 
-A node that a program of ``World.start`` opens runs in that program's process. A node that the story opens
-gets a machine of its own, whose program only keeps the node open. So it can crash while the story continues.
+The *story* is the coroutine that the user passes to ``simulate``. A node that a program of ``World.start``
+opens runs in that program's process. A node that the story opens gets a machine of its own, whose program
+only keeps the node open. So it can crash while the story continues.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class ProgramMachine(Machine):
 
 
 class SimulatedNode:
-    """Stands for an ``EmbeddedNode``. It records requests, and runs each call in the node's process."""
+    """A proxy for an ``EmbeddedNode``. It records requests, and runs each call in the node's process."""
 
     _node: EmbeddedNode
 
@@ -87,7 +88,7 @@ class SimulatedNode:
         self._process, self._ended = machine.process, machine.ended
 
     def attach(self, node: EmbeddedNode) -> EmbeddedNode:
-        """Stand for the node of the machine's current run. Returns this proxy."""
+        """Point the proxy at the node of the machine's current run. Returns this proxy."""
         self._node, self._process, self._ended = node, self._machine.process, self._machine.ended
         return cast("EmbeddedNode", self)
 
@@ -95,10 +96,10 @@ class SimulatedNode:
         return f"<simulated node {self._machine.name}>"
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(object.__getattribute__(self, "_node"), name)
+        attribute = getattr(object.__getattribute__(self, "_node"), name)
         if name in ("get", "put", "delete"):
-            return partial(self._journal.record, self._machine.name, found, partial(self._call, name))
-        return partial(self._call, name) if inspect.iscoroutinefunction(found) else found
+            return partial(self._journal.record, self._machine.name, attribute, partial(self._call, name))
+        return partial(self._call, name) if inspect.iscoroutinefunction(attribute) else attribute
 
     def list_keys(self, **options: bytes) -> AsyncIterator[bytes]:
         return EmbeddedNode.list_keys(cast("EmbeddedNode", self), **options)
@@ -143,7 +144,7 @@ class StoryNode(SimulatedNode):
             settle(machine.ready, error)
 
     async def stop(self) -> None:
-        """Stop the node for good, also a frozen or crashed one. Its disk stays."""
+        """Stop the node permanently, even a frozen or crashed one. Its disk stays."""
         machine = self._machine
         if machine.program == self._serve:
             machine.program = None

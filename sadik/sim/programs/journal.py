@@ -48,8 +48,8 @@ class Journal:
         kind, operations = _KINDS[method.__name__], self._history.operations
         self._writes[client] += kind != "read"
         self._names.learn(key)
-        place = len(operations), client, client, self._writes[client], key_in(bucket, key)
-        operations.append(operation := Operation(*place, kind, node, self._now_ms(), value=value))
+        fields = len(operations), client, client, self._writes[client], key_in(bucket, key)
+        operations.append(operation := Operation(*fields, kind, node, self._now_ms(), value=value))
         try:
             result = await call(*arguments, **options)
         except SadikError as error:

@@ -1,4 +1,4 @@
-"""Strikes the machines of a simulated program with faults that its seed determines.
+"""Injects random faults into the machines of a simulated program, as determined by its seed.
 
 One network partition and one fault of a machine can overlap. So a cluster of three nodes can lose its quorums
 for a while, and a program must cope with failed requests.
@@ -69,7 +69,11 @@ class RandomFaults:
     async def _strike_repeatedly(self, kinds: Sequence[str]) -> None:
         while await self._wait(self._every_s):
             kind = self._rng.choice(kinds)
-            victims = [one for one in self._machines.values() if one.alive and one.is_ready and one.program]
+            victims = [
+                machine
+                for machine in self._machines.values()
+                if machine.alive and machine.is_ready and machine.program
+            ]
             if kind == "cut" and len(victims) > 1:
                 await self._cut(victims)
             elif kind != "cut" and victims:

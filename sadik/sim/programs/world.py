@@ -1,4 +1,7 @@
-"""The world of a simulated program: its machines, its sites, and the faults that it can ask for."""
+"""The world of a simulated program: its machines, its sites, and the faults that it can inject.
+
+The *story* is the user's coroutine function. It gets a ``World``, opens nodes, and injects faults.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,7 @@ def simulate(
         record: The run file to write, also after a failure.
     Raises:
         SimulationError: The program has used a thread or a real socket, or has not ended in time.
-        Exception: The first error of the story, of a program, or of a task that nobody awaits. It has the
+        Exception: The first error of the story, of a program, or of a task that is never awaited. It has the
             attribute ``sadik_history``.
     """
     if inspect.iscoroutine(story):
@@ -172,8 +175,12 @@ class World:
     def cut(self, side: Side, other: Side = ()) -> None:
         """Drop all packets between some nodes or sites and the ``other`` ones, by default all the rest."""
         names, other_names = self._names_of(side), self._names_of(other)
-        one, two = (tuple(machine.name for machine in some) for some in self._sides(names, other_names))
-        faults = [Fault("split", self._now_ms(), nodes=a, others=b) for a, b in ((one, two), (two, one))]
+        first, second = (
+            tuple(machine.name for machine in machines) for machines in self._sides(names, other_names)
+        )
+        faults = [
+            Fault("split", self._now_ms(), nodes=a, others=b) for a, b in ((first, second), (second, first))
+        ]
         self.history.faults += faults
         self._cuts.append((names, other_names, faults))
         self._apply_cuts()
@@ -192,7 +199,9 @@ class World:
 
     def _names_of(self, side: Side) -> frozenset[str]:
         given = side if isinstance(side, Iterable) and not isinstance(side, str) else [side]
-        names = frozenset(one._machine.name if isinstance(one, SimulatedNode) else str(one) for one in given)
+        names = frozenset(
+            target._machine.name if isinstance(target, SimulatedNode) else str(target) for target in given
+        )
         known = {*self._machines, *self._sites.values()} - {""}
         if unknown := sorted(names - known):
             raise InvalidRequest(
@@ -201,17 +210,21 @@ class World:
         return names
 
     def _named(self, names: frozenset[str]) -> list[ProgramMachine]:
-        return [one for one in self._machines.values() if one.name in names or one.site in names]
+        return [
+            machine for machine in self._machines.values() if machine.name in names or machine.site in names
+        ]
 
     def _sides(self, names: frozenset[str], others: frozenset[str]) -> tuple[list[ProgramMachine], ...]:
         side = self._named(names)
-        return side, [one for one in (self._named(others) or self._machines.values()) if one not in side]
+        return side, [
+            machine for machine in (self._named(others) or self._machines.values()) if machine not in side
+        ]
 
     def _apply_cuts(self) -> None:
         """Close and open paths to match the cuts, which also hold for machines that come later."""
         pairs = [product(*self._sides(names, others)) for names, others, _ in self._cuts]
-        closed = {(one.host, other.host) for some in pairs for one, other in some}
-        closed |= {(other, one) for one, other in closed}
+        closed = {(sender.host, receiver.host) for cut in pairs for sender, receiver in cut}
+        closed |= {(receiver, sender) for sender, receiver in closed}
         for hosts in sorted(closed ^ self._closed):
             (self._network.close_path if hosts in closed else self._network.open_path)(*hosts)
         self._closed = closed
@@ -250,7 +263,7 @@ class World:
         Args:
             wipe: Give them empty disks.
         """
-        machines = [one for one in self._named(self._names_of(side)) if one.program is not None]
+        machines = [machine for machine in self._named(self._names_of(side)) if machine.program is not None]
         if not machines:
             raise InvalidRequest("only a node or program that has not stopped by itself can be restarted")
         for machine in machines:

@@ -1,4 +1,4 @@
-"""Matches the dots that the witness has seen to the operations of clients. Replies do not name them."""
+"""Attributes the dots that the witness has seen to client operations, whose replies omit them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from sadik.sim.nodes.witness import MintedDot, Witness
 
 
 def fill_in_dots(history: History, witness: Witness) -> None:
-    """Add the witness's facts to each write: its dots, the dots it replaced, and the nodes that stored it."""
+    """Complete each write from the witness: its dots, the dots it replaced, and who stored it."""
     deletes: dict[bytes, list[Operation]] = {}
     renewals: dict[bytes, list[Operation]] = {}
     for operation in history.operations:
@@ -17,21 +17,25 @@ def fill_in_dots(history: History, witness: Witness) -> None:
             (deletes if operation.deletes else renewals).setdefault(operation.key, []).append(operation)
     tombstones: dict[bytes, list[MintedDot]] = {}
     again: dict[bytes, list[MintedDot]] = {}
-    for one in witness.minted:
-        if one.tombstone:
-            tombstones.setdefault(one.key, []).append(one)
-        elif witness.by_value[one.value][0] is not one:
-            again.setdefault(one.key, []).append(one)
-    for key, some in deletes.items():
-        _match_dots_by_time(some, tombstones.get(key, []))
-    for key, some in renewals.items():
-        _match_dots_by_time(some, again.get(key, []))
-    renewed = {(one.key, dot) for some in renewals.values() for one in some for dot in one.dots}
+    for new_dot in witness.minted:
+        if new_dot.tombstone:
+            tombstones.setdefault(new_dot.key, []).append(new_dot)
+        elif witness.by_value[new_dot.value][0] is not new_dot:
+            again.setdefault(new_dot.key, []).append(new_dot)
+    for key, operations in deletes.items():
+        _match_dots_by_time(operations, tombstones.get(key, []))
+    for key, operations in renewals.items():
+        _match_dots_by_time(operations, again.get(key, []))
+    renewed = {
+        (expire.key, dot) for expires in renewals.values() for expire in expires for dot in expire.dots
+    }
     _fill_in_updates(history, witness)
     for operation in history.operations:
         if operation.value is not None:
             minted = witness.by_value.get(operation.value, [])
-            operation.dots = tuple(one.dot for one in minted if (one.key, one.dot) not in renewed)
+            operation.dots = tuple(
+                new_dot.dot for new_dot in minted if (new_dot.key, new_dot.dot) not in renewed
+            )
             if operation.kind == "blind" and len(operation.dots) == 1:
                 operation.covered = minted[0].covered
             if minted:
@@ -49,16 +53,16 @@ def _fill_in_updates(history: History, witness: Witness) -> None:
             updates.setdefault(operation.key, []).append(operation)
     if not updates:
         return
-    for one in witness.minted:
-        _split_into_updates(one.value, one, updates.get(one.key, []), witness)
+    for new_dot in witness.minted:
+        _split_into_updates(new_dot.value, new_dot, updates.get(new_dot.key, []), witness)
     # A GETSET may read a value that was written in the same turn and never stored. Its reply names that
     # value, so the chain is followed backwards from the stored one.
     known, waiting = (
         witness.by_value,
-        [one for one in history.operations if one.kind == "update" and one.base],
+        [update for update in history.operations if update.kind == "update" and update.base],
     )
-    while ready := [one for one in waiting if one.value in known]:
-        waiting = [one for one in waiting if one.value not in known]
+    while ready := [update for update in waiting if update.value in known]:
+        waiting = [update for update in waiting if update.value not in known]
         for operation in ready:
             if operation.base and operation.base not in known:
                 _split_into_updates(
@@ -71,8 +75,10 @@ def _split_into_updates(value: bytes, minted: MintedDot, left: list[Operation], 
 
     The updates of one turn are stored under one dot, so their intermediate values get that dot too.
     """
-    pieces = [(value.rfind(one.value or b""), one) for one in left]
-    for place, operation in sorted([one for one in pieces if one[0] >= 0], key=itemgetter(0), reverse=True):
+    pieces = [(value.rfind(update.value or b""), update) for update in left]
+    for offset, operation in sorted(
+        [pair for pair in pieces if pair[0] >= 0], key=itemgetter(0), reverse=True
+    ):
         piece = operation.value or b""
         left.remove(operation)
         operation.value = value
@@ -80,7 +86,7 @@ def _split_into_updates(value: bytes, minted: MintedDot, left: list[Operation], 
         if value.endswith(piece):
             value = value.removesuffix(piece)
         else:
-            value = value[:place] + bytes(len(piece)) + value[place + len(piece) :]
+            value = value[:offset] + bytes(len(piece)) + value[offset + len(piece) :]
         # SETRANGE fills the gap before its offset with zeros.
         value = value.rstrip(b"\0")
         # GETSET overwrites the old value, so its base comes from its reply.
@@ -95,7 +101,7 @@ def _match_dots_by_time(operations: list[Operation], minted: list[MintedDot]) ->
     """
     for operation in operations:
         end_ms = operation.end_ms if operation.outcome == "done" else float("inf")
-        own = [one for one in minted if operation.start_ms <= one.at_ms <= end_ms]
+        own = [new_dot for new_dot in minted if operation.start_ms <= new_dot.at_ms <= end_ms]
         if len(own) != 1:
             continue
         others = [

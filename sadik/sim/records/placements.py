@@ -21,17 +21,17 @@ class LayoutTracker:
 
     def look(self) -> None:
         """Record the layouts that the serving nodes use now."""
-        counting: dict[bytes, Layout] = {}
+        in_use: dict[bytes, Layout] = {}
         for node in self._cluster.nodes.values():
             layout = node.node.members.state.layout if node.up else None
             while layout is not None:
-                counting[layout.target] = layout
+                in_use[layout.target] = layout
                 layout = layout.before
         now_ms = self._now_ms()
         for target, (start_ms, end_ms) in self._periods.items():
-            if target not in counting and end_ms < 0:
+            if target not in in_use and end_ms < 0:
                 self._periods[target] = (start_ms, now_ms)
-        for target, layout in counting.items():
+        for target, layout in in_use.items():
             # A restarted node may bring an old layout back. It then counts as in force all along.
             self._periods[target] = (self._periods.get(target, (now_ms,))[0], NEVER)
             self._layouts.setdefault(target, layout)
@@ -47,6 +47,6 @@ class LayoutTracker:
         ]
 
 
-def _primaries(layout: Layout, place: bytes, n: int) -> tuple[str, ...]:
-    partition = int.from_bytes(place[:2], "big") >> (16 - layout.partition_bits)
+def _primaries(layout: Layout, key_digest: bytes, n: int) -> tuple[str, ...]:
+    partition = int.from_bytes(key_digest[:2], "big") >> (16 - layout.partition_bits)
     return tuple(str(layout.names[number]) for number in layout.order[partition, :n].tolist())

@@ -43,7 +43,7 @@ class NetworkRecorder:
         self._names = names
         self._captions = Captions(names)
         self._keys_by_connection: dict[int, tuple[str, ...]] = {}
-        network.recorded = lambda *facts: _RecordedStream(self, *facts)
+        network.recorded = lambda *arguments: _RecordedStream(self, *arguments)
 
     def now_ms(self) -> float:
         return true_ms(self._loop)
@@ -63,7 +63,7 @@ class NetworkRecorder:
 
     def _record_holding(self, node: str, name: bytes, key: bytes, encoded: Buffer, at_ms: float) -> None:
         values = versions.decode(encoded)[1] if memoryview(encoded).nbytes else []
-        live = tuple(bytes(one.payload) for one in values if not one.flags & versions.TOMBSTONE)
+        live = tuple(bytes(value.payload) for value in values if not value.flags & versions.TOMBSTONE)
         self._history.add(Holding(node, name, at_ms, live, self._names.version_set(key, encoded)))
 
     def frames_sent(self, sender: str, receiver: str, found: list[frames.Frame]) -> list[Message]:
@@ -115,19 +115,21 @@ class Recorder(NetworkRecorder):
         if self._cluster.shape.zones and not setup.sites:
             setup.sites = tuple(node.config.zone for node in self._cluster.nodes.values())
         holdings = self._history.holdings
-        for one in self._history.recoveries:
-            before = {held.key for held in holdings if held.node == one.node and held.at_ms <= one.at_ms}
-            found = dict.fromkeys(sorted(before), b"") | {held.key: held.encoded for held in one.sets}
+        for recovery in self._history.recoveries:
+            before = {
+                held.key for held in holdings if held.node == recovery.node and held.at_ms <= recovery.at_ms
+            }
+            found = dict.fromkeys(sorted(before), b"") | {held.key: held.encoded for held in recovery.sets}
             for key, encoded in found.items():
-                self._record_holding(one.node, key, key, encoded, one.at_ms)
+                self._record_holding(recovery.node, key, key, encoded, recovery.at_ms)
         holdings.sort(key=lambda held: held.at_ms)
 
 
 class _RecordedStream(ServedStream):
     """Tells a recorder of each write, and notes when its last byte is delivered."""
 
-    def __init__(self, recorder: NetworkRecorder, *facts: Any) -> None:
-        super().__init__(*facts)
+    def __init__(self, recorder: NetworkRecorder, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._recorder = recorder
         self._reader = FrameReader() if self._is_between_nodes else None
         self._written = self._delivered = 0
@@ -162,7 +164,7 @@ class _RecordedStream(ServedStream):
 
 
 class FaultLog(EventLog):
-    """Keeps the ends and pauses of nodes as ``Fault`` records, because a testbed has no nemesis."""
+    """Records the kills and pauses of nodes as ``Fault`` records, because a testbed has no nemesis."""
 
     def __init__(self, now: Callable[[], float], history: History, now_ms: Callable[[], float]) -> None:
         super().__init__(now)
@@ -170,18 +172,20 @@ class FaultLog(EventLog):
         self._history = history
         self._now_ms = now_ms
 
-    def note(self, kind: str, *facts: object) -> None:
+    def note(self, kind: str, *details: object) -> None:
         if kind in _FAULT_BY_EVENT:
-            self._history.add(Fault(_FAULT_BY_EVENT[kind], self._now_ms(), nodes=(str(facts[0]),)))
+            self._history.add(Fault(_FAULT_BY_EVENT[kind], self._now_ms(), nodes=(str(details[0]),)))
         elif kind in ("start", "resume"):
             for fault in self._history.faults:
-                if fault.end_ms < 0 and fault.nodes == facts[:1] and fault.kind in _FAULT_BY_EVENT.values():
+                if fault.end_ms < 0 and fault.nodes == details[:1] and fault.kind in _FAULT_BY_EVENT.values():
                     fault.end_ms = self._now_ms()
 
 
 def record_recovery(history: History, cluster: SimCluster, node: SimNode) -> None:
     """Record the data of a node that has just started, if a fault has ended an earlier run."""
-    ends = [one for one in history.faults if one.nodes == (node.name,) and one.kind in _CAUSES_OF_RESTARTS]
+    ends = [
+        fault for fault in history.faults if fault.nodes == (node.name,) and fault.kind in _CAUSES_OF_RESTARTS
+    ]
     if ends:
         sets = [StoredSet.decode(*held) for held in cluster.holdings(node.node).items()]
         history.add(Recovery(node.name, node.now_ms(), ends[-1].kind, ends[-1].start_ms, sets))

@@ -1,4 +1,7 @@
-"""Counts the rare states that runs reach. A campaign that misses a state has not tested it."""
+"""Coverage counters for rare states ("sometimes" assertions).
+
+A campaign that never reaches a state has not tested it.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ EXACT_RARE_STATES: Final = (
     "watched key changed",
     "second voter lost",
 )
-"""The rare states that a campaign with an exact bucket must reach."""
+"""The rare states that a campaign with a strongly consistent bucket must reach."""
 
 
 class RareStateCounts:

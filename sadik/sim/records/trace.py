@@ -77,15 +77,16 @@ class EventLog:
         self._flush()
         return self._hash.hexdigest()
 
-    def note(self, kind: str, *facts: object) -> None:
+    def note(self, kind: str, *details: object) -> None:
         """Log an event."""
         if self.stopped:
             return
         self.events += 1
-        self._unhashed += f"({self._time()}, {kind!r}, {facts!r})".encode()
+        self._unhashed += f"({self._time()}, {kind!r}, {details!r})".encode()
         if self._sink is not None:
             self._write_line(
-                kind, _format_operation(*facts) if kind == "client" else " ".join(map(_format_fact, facts))
+                kind,
+                _format_operation(*details) if kind == "client" else " ".join(map(_format_fact, details)),
             )
 
     def tell(self, kind: str, text: str) -> None:
@@ -148,14 +149,14 @@ class EventLog:
         if reader is None:
             reader = self._readers[connection] = FrameReader()
         try:
-            found = reader.feed(data)
+            frames = reader.feed(data)
         except ProtocolError as error:
             return f"{len(data)} bytes: {error}"
-        if not found:
+        if not frames:
             return f"{len(data)} bytes"
         return " + ".join(
             self._captions.caption(sender, receiver, frame.kind, frame.request, bytes(frame.payload))
-            for frame in found
+            for frame in frames
         )
 
     def _format_command(self, data: bytes) -> str:
@@ -186,5 +187,5 @@ def _format_bytes(data: bytes) -> str:
     return shown + ("..." if len(data) > _SHOWN_BYTES else "")
 
 
-def _format_fact(fact: object) -> str:
-    return _format_bytes(fact) if isinstance(fact, bytes) else str(fact)
+def _format_fact(detail: object) -> str:
+    return _format_bytes(detail) if isinstance(detail, bytes) else str(detail)

@@ -1,8 +1,8 @@
 """Formats messages, version sets and faults as text. Clocks look like ``[Sx:2 Sy:1]``.
 
 A dot is shown as its node and a number: ``Sy:1`` is the first write of a key that Sy has coordinated. An
-apostrophe marks another life of a node, which mints under another actor: ``Sx':1`` comes after ``Sx`` was
-restarted. An asterisk marks the dots that a node makes as a fallback: ``Sd*:1``.
+apostrophe marks a later actor id of the same node: ``Sx':1`` comes after ``Sx`` was restarted. An asterisk
+marks the dots that a node issues as a fallback: ``Sd*:1``.
 """
 
 from __future__ import annotations
@@ -92,9 +92,9 @@ class DisplayNames:
         """The display name of a node. Unknown names stay as they are."""
         return self.nodes.get(node, node)
 
-    def with_node_names(self, told: str) -> str:
+    def with_node_names(self, message: str) -> str:
         """Replace the node ids in a text with their display names."""
-        return re.sub(r"\w+", lambda word: self.node(word[0]), told)
+        return re.sub(r"\w+", lambda word: self.node(word[0]), message)
 
     def meet(self, node: str, actor: int, mark: str = "") -> None:
         """Give a node's actor a display name. The actor's ephemeral form gets that name with ``~``."""
@@ -109,9 +109,9 @@ class DisplayNames:
         # Slots change the first two bytes.
         self._keys[digest.name_digest(digest.address_name(BUCKET, key), b"", self.hasher)[2:]] = key
 
-    def key_at(self, place: bytes) -> str:
+    def key_at(self, key_digest: bytes) -> str:
         """The key that has this digest, as text; the digest itself if the key is unknown."""
-        return text(self._keys.get(place[2:], place))
+        return text(self._keys.get(key_digest[2:], key_digest))
 
     def clock(self, key: bytes, entries: Sequence[tuple[int, int]]) -> str:
         """Format a clock, such as ``[Sx:2 Sy:1]``."""
@@ -122,20 +122,20 @@ class DisplayNames:
         if not memoryview(encoded).nbytes:
             return "nothing"
         entries, values = versions.decode(encoded)
-        for one in values:
-            self.mint(key, one.actor, one.stamp)
+        for value in values:
+            self.mint(key, value.actor, value.stamp)
         shown = []
-        for one in values:
-            word = "(deleted)" if one.flags & versions.TOMBSTONE else text(bytes(one.payload))
-            dot = f" ({self._format_dot(key, one.actor, one.stamp)})" if len(values) > 1 else ""
-            shown.append((self._format_dot(key, one.actor, one.stamp), word + dot))
+        for value in values:
+            word = "(deleted)" if value.flags & versions.TOMBSTONE else text(bytes(value.payload))
+            dot = f" ({self._format_dot(key, value.actor, value.stamp)})" if len(values) > 1 else ""
+            shown.append((self._format_dot(key, value.actor, value.stamp), word + dot))
         return f"{self.clock(key, entries)} {' | '.join(word for _, word in sorted(shown))}".rstrip()
 
     def mint(self, key: bytes, actor: int, stamp: int) -> None:
         """Remember a dot, so that it gets a number among its actor's writes of the key."""
         stamps = self._stamps.setdefault((actor, key), [])
-        place = bisect_left(stamps, stamp)
-        if place == len(stamps) or stamps[place] != stamp:
+        index = bisect_left(stamps, stamp)
+        if index == len(stamps) or stamps[index] != stamp:
             insort(stamps, stamp)
 
     def _format_dot(self, key: bytes, actor: int, stamp: int) -> str:
@@ -155,7 +155,7 @@ class FrameReader:
         Raises:
             ProtocolError: The bytes are no frames.
         """
-        return [one for frame in self._reader.feed(data) for one in unpacked(frame, _PAYLOAD_BYTES_MAX)]
+        return [inner for frame in self._reader.feed(data) for inner in unpacked(frame, _PAYLOAD_BYTES_MAX)]
 
 
 class Captions:
@@ -179,7 +179,7 @@ class Captions:
         except (ProtocolError, CorruptRecord, msgspec.DecodeError) as error:
             return f"{kind_name(kind)}: {error}", asked
         if not kind & REPLY:
-            # The receiver of passed sets answers their coordinator, and not the relay.
+            # The receiver of relayed version sets replies to their coordinator, not to the relay.
             asker = decoded(payload, Passed).origin if kind == Kind.PASSED else sender
             self._keys_by_request[asker, receiver, request] = keys
         if kind & ~REPLY == Kind.CALLS:
@@ -192,13 +192,13 @@ class Captions:
                 return self._describe_sets(kind, payload)
             case Kind.SPREAD:
                 spread = decoded(payload, RelayRequest)
-                told, named = self._describe_sets(kind, spread.packet)
-                others = " ".join(self._names.node(one.node) for one in spread.others)
-                return f"{told}, also for {others}", named
+                caption, named = self._describe_sets(kind, spread.packet)
+                others = " ".join(self._names.node(replica.node) for replica in spread.others)
+                return f"{caption}, also for {others}", named
             case Kind.PASSED:
                 passed = decoded(payload, Passed)
-                told, named = self._describe_sets(kind, passed.packet)
-                return f"{told}, from {self._names.node(passed.origin)}", named
+                caption, named = self._describe_sets(kind, passed.packet)
+                return f"{caption}, from {self._names.node(passed.origin)}", named
             case Kind.READS:
                 return self._describe_reads(payload)
             case Kind.FORWARD | Kind.FORWARD_QUORUMS:
@@ -291,7 +291,7 @@ def text(raw: bytes) -> str:
     if number.isdigit() and not noise.isascii():
         raw = number + dot
     shown = raw[:_SHOWN_BYTES].decode("utf-8", "backslashreplace")
-    shown = "".join(one if one.isprintable() else repr(one)[1:-1] for one in shown)
+    shown = "".join(character if character.isprintable() else repr(character)[1:-1] for character in shown)
     return (shown + ("..." if len(raw) > _SHOWN_BYTES else "")) or '""'
 
 
@@ -343,14 +343,14 @@ def fault_words(kind: FaultKind, nodes: Sequence[str], others: Sequence[str] = (
 
 
 def _describe_exact(message: Message) -> str:
-    """Describe a message between the replicas of an exact bucket."""
+    """Describe a message between the replicas of a strongly consistent bucket."""
     match message:
         case Ask(_, partitions, ballot):
             return f"ask {partitions}" + (f" to promise {ballot.number}" if ballot else "")
         case Copies(copies):
             return "copies " + ", ".join(
-                f"{CONDITIONS[one.condition]} at {_format_position(one.position)} {one.owner}".rstrip()
-                for one in copies
+                f"{CONDITIONS[copy.condition]} at {_format_position(copy.position)} {copy.owner}".rstrip()
+                for copy in copies
             )
         case Join(_, number, position, origins):
             return (
@@ -378,7 +378,7 @@ def _name_of_code(words: Sequence[str], number: int) -> str:
 
 
 def _format_position(position: Position) -> str:
-    voters = "+".join("".join(voter.node for voter in one) for one in position.voters)
+    voters = "+".join("".join(voter.node for voter in group) for group in position.voters)
     return f"{position.ballot.number}{position.ballot.node}/{position.stamp >> 16 & 0xFFFFF}/{voters}"
 
 
@@ -388,5 +388,5 @@ def _int64s(data: Buffer) -> memoryview:
 
 def _describe_calls(commands: list[list[bytes]]) -> tuple[str, list[str]]:
     """Return the caption of a message with commands, and the name and key of each command."""
-    shown = [" ".join(text(one) for one in words[:2]) for words in commands]
+    shown = [" ".join(text(word) for word in words[:2]) for words in commands]
     return f"CALLS {', '.join(shown)}", shown

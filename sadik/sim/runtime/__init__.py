@@ -1,1 +1,1 @@
-"""The simulated outside world of a process: event loop, clocks, network and disk."""
+"""The simulated environment of a process: event loop, clocks, network and disk."""

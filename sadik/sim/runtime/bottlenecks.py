@@ -1,7 +1,7 @@
 """Links with little bandwidth, and links that lose packets.
 
-A message waits for the earlier ones on its link, and then takes its length by the bandwidth. TCP sends a lost
-packet again, so a loss costs time and no data. TCP's congestion window is not modelled.
+A message waits for the earlier ones on its link, and then takes its length divided by the bandwidth. TCP
+retransmits a lost packet, so a loss costs time but no data. TCP's congestion window is not modelled.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PAYLOAD_BYTES: Final = 1448
 _HEADER_BYTES: Final = 52
 """The size of the IP and TCP headers of a packet."""
 _RETRANSMIT_S: Final = 0.2
-"""Linux takes a packet for lost after a round trip plus this time."""
+"""Linux retransmits a packet after a round trip plus this time."""
 
 
 @dataclass(slots=True)
@@ -28,8 +28,8 @@ class Bottleneck:
 
     Attributes:
         mbit_per_s: The bandwidth; None for no limit.
-        loss: The share of the packets that are lost, each by itself.
-        free_s: When the link has sent all that waits.
+        loss: The probability with which each packet is lost, independently of the others.
+        free_s: The time at which the link has sent everything that is queued.
     Raises:
         InvalidRequest: The bandwidth is not above 0, or the loss is not from 0 to ``LOSS_MAX``.
     """
@@ -82,9 +82,9 @@ class BottleneckLatency:
             while self._rng.random() < link.loss:
                 losses += 1
             if losses:
-                # The next packet shows a loss. The last pause stands for the time until the next message.
+                # The next packet reveals a loss. The last pause estimates the time until the next message.
                 noticed_s = min(pause_s, _RETRANSMIT_S) if packet == packets - 1 else 0.0
-                # Only the timeout shows a further loss, and it doubles each time.
+                # Only the retransmission timeout reveals a further loss, and it doubles each time.
                 timeouts_s = (2 ** (losses - 1) - 1) * (_RETRANSMIT_S + 2 * latency_s)
                 late_s, again = max(late_s, noticed_s + 2 * latency_s + timeouts_s), again + losses
         if link.mbit_per_s is None:

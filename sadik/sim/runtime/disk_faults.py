@@ -90,7 +90,7 @@ class FaultScript:
     @property
     def trace(self) -> list[DiskOperation]:
         """The operations counted so far."""
-        return [DiskOperation(*one) for one in self._trace]
+        return [DiskOperation(*entry) for entry in self._trace]
 
     def inject(self, fault: Fault) -> None:
         if fault.kind not in KINDS:

@@ -66,8 +66,8 @@ class SimFile:
         taken = min(len(raw), max(0, files.file_bytes_max - offset))
         if raw and not taken:
             raise _error(errno.EFBIG, self.path)
-        room = files.room_bytes() - max(0, offset - len(self._inode.content))
-        taken = min(taken, max(0, len(self._inode.content) - offset) + max(0, room))
+        available = files.room_bytes() - max(0, offset - len(self._inode.content))
+        taken = min(taken, max(0, len(self._inode.content) - offset) + max(0, available))
         if raw and not taken:
             raise _error(errno.ENOSPC, self.path)
         return self._put(raw[:taken], offset)
@@ -161,7 +161,7 @@ class SimFiles:
     """A simulated disk that implements ``env.files.Files``. Relative paths start at ``/``.
 
     Args:
-        capacity_bytes: Room for all files; beyond it writes are short, then ENOSPC.
+        capacity_bytes: The space for all files; beyond it writes are short, then ENOSPC.
         file_bytes_max: The longest file; beyond it writes are short, then EFBIG.
         directories: Directories that exist durably from the start, with their parents.
 
@@ -369,7 +369,7 @@ class SimFiles:
         self._file(_absolute(path)).spoiled.append((start, stop))
 
     def room_bytes(self) -> int:
-        """The free bytes of the disk. A removed file takes room until its last handle is closed."""
+        """The free bytes of the disk. A removed file takes space until its last handle is closed."""
         if self.capacity_bytes >= UNLIMITED:
             return UNLIMITED
         self._unlinked = [inode for inode in self._unlinked if inode.handles]

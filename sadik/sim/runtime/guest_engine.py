@@ -1,8 +1,9 @@
 """Runs a ``KeyValueEngine`` on a simulated disk.
 
-Its library works on real files, which no simulated fault reaches. So a journal on the simulated disk decides
-which writes survive: whole ones, in their order, and all that were flushed. Each start of the node gives the
-engine a new temporary directory, and repeats the journal there. The engine answers all reads.
+The engine (the *guest*) works on real files, which no simulated fault reaches. So a journal on the simulated
+disk decides which writes survive: only whole ones, in their order, and all that were flushed. Each start of
+the node gives the guest a new temporary directory, and replays the journal there. The guest answers all
+reads.
 """
 
 from __future__ import annotations
@@ -54,8 +55,8 @@ def open_simulated(setup: EngineSetup, leftovers: ExitStack, engines: PartGroup 
         return opener(setup)
     check_engine(setup.name, engines)
     parent = _RAM_DIRECTORY if os.access(_RAM_DIRECTORY, os.W_OK) else temporary_root()
-    place = leftovers.enter_context(tempfile.TemporaryDirectory(prefix="sadik-sim-", dir=parent))
-    guest = opener(replace(setup, directory=f"{place}/{setup.name}", files=SystemFiles()))
+    directory = leftovers.enter_context(tempfile.TemporaryDirectory(prefix="sadik-sim-", dir=parent))
+    guest = opener(replace(setup, directory=f"{directory}/{setup.name}", files=SystemFiles()))
     leftovers.callback(guest.close)
     assert isinstance(guest, KeyValueEngine)
     engine = _JournaledEngine(guest, setup.files)
@@ -63,8 +64,8 @@ def open_simulated(setup: EngineSetup, leftovers: ExitStack, engines: PartGroup 
     return engine
 
 
-def _is_key_value_engine(found: object) -> bool:
-    return isinstance(found, type) and issubclass(found, KeyValueEngine)
+def _is_key_value_engine(candidate: object) -> bool:
+    return isinstance(candidate, type) and issubclass(candidate, KeyValueEngine)
 
 
 class _JournaledEngine(KeyValueEngine):

@@ -60,11 +60,11 @@ class SimFuture(asyncio.Future[T]):
         return self.number or _assign_number(self)
 
 
-def _assign_number(one: SimTask[Any] | SimFuture[Any]) -> int:
-    loop: VirtualLoop = one.get_loop()  # type: ignore[assignment]
+def _assign_number(future: SimTask[Any] | SimFuture[Any]) -> int:
+    loop: VirtualLoop = future.get_loop()  # type: ignore[assignment]
     loop._serial += 1
-    one.number = loop._serial
-    return one.number
+    future.number = loop._serial
+    return future.number
 
 
 class VirtualLoop(Scheduler, asyncio.BaseEventLoop):  # type: ignore[misc]

@@ -16,7 +16,9 @@ from sadik.sim.runtime.outside import NodeClock, true_ms
 
 
 class Machine:
-    """The base of machines. A subclass decides what its process runs.
+    """The base class of simulated machines. A subclass decides what its process runs.
+
+    A *run* is one lifetime of the process.
 
     Attributes:
         process: The process of the current or last run.

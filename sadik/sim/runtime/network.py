@@ -91,11 +91,11 @@ class Network:
 
     def path(self, sender: str, receiver: str) -> NetworkPath:
         """Return the path from one host to another. It is created on first use."""
-        found = self._paths.get((sender, receiver))
-        if found is None:
-            found = self._paths[sender, receiver] = NetworkPath(self.weather, self.rng.random)
-            found.draw_s = self.draws_of(sender, receiver)
-        return found
+        path = self._paths.get((sender, receiver))
+        if path is None:
+            path = self._paths[sender, receiver] = NetworkPath(self.weather, self.rng.random)
+            path.draw_s = self.draws_of(sender, receiver)
+        return path
 
     def paths(self) -> Mapping[tuple[str, str], NetworkPath]:
         """Every path that was ever used, by sender and receiver."""
@@ -121,15 +121,15 @@ class Network:
         for stream in self._streams_between(sender, receiver):
             stream.reschedule(retime)
 
-    def reset(self, one: str, other: str) -> int:
+    def reset(self, host: str, other: str) -> int:
         """Break every connection between two hosts, as seen by both; returns how many."""
-        found = [*self._streams_between(one, other), *self._streams_between(other, one)]
-        for stream in found:
+        streams = [*self._streams_between(host, other), *self._streams_between(other, host)]
+        for stream in streams:
             stream.break_off("Connection reset by peer")
-        return len(found)
+        return len(streams)
 
     def reset_weather(self) -> None:
-        """Give all paths the initial weather again, without its very slow packets."""
+        """Give all paths the initial link conditions again, without their very slow packets."""
         self.weather = replace(self.weather, slow=0.0)
         for path in self._paths.values():
             path.weather = self.weather
@@ -151,9 +151,9 @@ class Network:
         self._close_sockets(process, silent=False)
 
     def _close_sockets(self, process: Process, *, silent: bool) -> None:
-        for listener in [one for one in self._listeners.values() if one.process is process]:
+        for listener in [candidate for candidate in self._listeners.values() if candidate.process is process]:
             self.unlisten(listener)
-        for stream in [one for one in self._streams if one.process is process]:
+        for stream in [candidate for candidate in self._streams if candidate.process is process]:
             stream.vanish(silent=silent)
 
     def _streams_between(self, sender: str, receiver: str) -> Iterator[SimulatedStream]:
@@ -190,16 +190,16 @@ class Network:
         if listener is None:
             await asyncio.sleep(back.latency_s())
             raise ConnectionRefusedError(111, "Connection refused")
-        near, far = self._new_stream_pair(process, listener)
-        far.open(listener.factory, self.loop.now_s, listener.context)
+        client_end, server_end = self._new_stream_pair(process, listener)
+        server_end.open(listener.factory, self.loop.now_s, listener.context)
         try:
             await asyncio.sleep(back.arrival_s(self.loop.now_s, 0) - self.loop.now_s)
         except BaseException:
-            near.vanish(silent=False)
+            client_end.vanish(silent=False)
             raise
         protocol = factory()
-        near.adopt(protocol)
-        return near, protocol
+        client_end.adopt(protocol)
+        return client_end, protocol
 
     def _new_stream_pair(
         self, process: Process, listener: SimulatedListener
@@ -208,15 +208,17 @@ class Network:
         self._port += 1
         address = (process.host, self._port)
         self.trace.note("connect", self._connections, process.host, *listener.address)
-        near = (self.recorded or SimulatedStream)(self, process, self._connections, address, listener.address)
+        client_end = (self.recorded or SimulatedStream)(
+            self, process, self._connections, address, listener.address
+        )
         ending = self.recorded or (SimulatedStream if process.host in self.names else ServedStream)
-        far = ending(self, listener.process, -self._connections, listener.address, address)
-        near.other, far.other = far, near
-        self._streams[near] = self._streams[far] = None
+        server_end = ending(self, listener.process, -self._connections, listener.address, address)
+        client_end.other, server_end.other = server_end, client_end
+        self._streams[client_end] = self._streams[server_end] = None
         if self.on_end is not None:
-            self.on_end(near)
-            self.on_end(far)
-        return near, far
+            self.on_end(client_end)
+            self.on_end(server_end)
+        return client_end, server_end
 
     def drop(self, stream: SimulatedStream) -> None:
         """Forget one end of a connection."""

@@ -34,7 +34,7 @@ class NetworkPath:
         weather: The present conditions.
         closed: The number of faults that keep the path closed.
         clogged_until_s: Packets that are sent earlier leave only at this time.
-        draw_s: Draws the latency of the next packet; None leaves that to the weather.
+        draw_s: Draws the latency of the next packet; with None it follows from the link conditions.
         sent_bytes: The bytes sent so far.
     """
 

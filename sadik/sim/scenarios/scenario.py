@@ -10,8 +10,8 @@ command (``stage.py`` has them all)::
         0.0  Sx > Sz     SETS cart [Sx:1] milk
         ...
 
-Output is compared to the letter. Nothing in a scenario is left to chance: messages take a millisecond each,
-and the cluster is the one that a fixed seed makes.
+Output is compared exactly. Nothing in a scenario is random: messages take a millisecond each, and the cluster
+is formed from a fixed seed.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Scenario:
     def title(self) -> str:
         """The first sentence of the comment at the top; empty if there is none."""
         comment = takewhile(
-            lambda line: line.startswith("#") and line.strip("# "), (one or "" for one in self.lines)
+            lambda line: line.startswith("#") and line.strip("# "), (entry or "" for entry in self.lines)
         )
         return " ".join(line.lstrip("# ") for line in comment).partition(". ")[0].removesuffix(".")
 
@@ -83,7 +83,7 @@ class Scenario:
         parts: list[str] = []
         for line in self.lines:
             if line is None:
-                parts += [f"{INDENT}{one}".rstrip() for one in next(left)]
+                parts += [f"{INDENT}{output}".rstrip() for output in next(left)]
             else:
                 parts.append(line)
         return "".join(f"{part}\n" for part in parts)
@@ -157,7 +157,7 @@ def cluster_of(words: list[str]) -> tuple[list[str], str, dict[str, Any]]:
 def _option(name: str, value: str) -> tuple[str, object]:
     if name == "sites":
         return name, value.split(",")
-    known = {one.name for one in fields(Shape)} - {"nodes", "processes"}
+    known = {option.name for option in fields(Shape)} - {"nodes", "processes"}
     if f"{name}_ms" in known:
         return f"{name}_ms", milliseconds_of(name, value)
     if name not in known:

@@ -131,7 +131,7 @@ class _FrameListener(EventLog):
 
     Attributes:
         on_frame: Called with sender, receiver, kind, request and payload, before the frame is sent.
-        on_note: Called with the kind and the facts of each other event.
+        on_note: Called with the kind and the details of each other event.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -140,8 +140,8 @@ class _FrameListener(EventLog):
         self.on_note: Callable[..., None] = lambda *event: None
         self._streams: dict[int, FrameReader] = {}
 
-    def note(self, kind: str, *facts: object) -> None:
-        self.on_note(kind, *facts)
+    def note(self, kind: str, *details: object) -> None:
+        self.on_note(kind, *details)
 
     def sent(self, sender: str, receiver: str, connection: int, data: bytes, peers: bool) -> None:
         if peers:
@@ -313,10 +313,10 @@ class Stage:
         if client is None:
             client = self._clients[name] = _ScenarioClient(name, len(self._clients))
         key = words[1] if len(words) > 1 else b""
-        for one in filter(None, words[1:]):
-            self._names.learn(one)
-            self._log.names.learn(one)
-        sent = [client.received.get(key, b"") if one == b"CONTEXT" else one for one in words]
+        for word in filter(None, words[1:]):
+            self._names.learn(word)
+            self._log.names.learn(word)
+        sent = [client.received.get(key, b"") if word == b"CONTEXT" else word for word in words]
         connection = await self._run_as_client(client, client.connections.connect(node.address))
         self._began_s = self._loop.now_s
         note = partial(self._log.request, client.number, node, connection, words, self._log.now_ms())
@@ -337,7 +337,7 @@ class Stage:
     def _reply(self, client: _ScenarioClient, verb: bytes, key: bytes, reply: object) -> str:
         if verb == b"SADIK.GET" and isinstance(reply, list) and len(reply) == 2:
             client.received[key] = reply[0]
-            values = " | ".join(text(one[0]) for one in reply[1])
+            values = " | ".join(text(sibling[0]) for sibling in reply[1])
             return f"{self._format_context(key, reply[0])} {values or '(nothing)'}"
         if verb in _CONTEXT_VERBS and isinstance(reply, bytes):
             client.received[key] = reply
@@ -359,23 +359,23 @@ class Stage:
     # Commands.
 
     def _do_split(self, words: list[str]) -> None:
-        mark = next((one for one in ("|", ">") if one in words), "")
+        mark = next((sign for sign in ("|", ">") if sign in words), "")
         if not mark:
             raise InvalidRequest("split A | B, or split A > B")
-        place = words.index(mark)
-        left, right = self._named_nodes(words[:place]), self._named_nodes(words[place + 1 :])
+        index = words.index(mark)
+        left, right = self._named_nodes(words[:index]), self._named_nodes(words[index + 1 :])
         for senders, receivers in ((left, right), (right, left))[: 2 if mark == "|" else 1]:
             self._log.begin("split", senders, receivers)
-            for one, other in product(senders, receivers):
-                self._cluster.network.close_path(one.host, other.host)
+            for sender, receiver in product(senders, receivers):
+                self._cluster.network.close_path(sender.host, receiver.host)
 
     def _do_heal(self, words: list[str]) -> None:
         self._log.end("split")
         nodes = self._cluster.nodes.values()
-        for one in nodes:
-            for other in nodes:
-                while self._cluster.network.path(one.host, other.host).closed:
-                    self._cluster.network.open_path(one.host, other.host)
+        for sender in nodes:
+            for receiver in nodes:
+                while self._cluster.network.path(sender.host, receiver.host).closed:
+                    self._cluster.network.open_path(sender.host, receiver.host)
 
     def _do_kill(self, words: list[str]) -> None:
         if len(words) == 4 and words[1] == "at":

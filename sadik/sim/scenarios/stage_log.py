@@ -1,4 +1,4 @@
-"""Writes down a scenario while it is played, so that it becomes a run file."""
+"""Records the history of a scenario while it is played, so that it becomes a run file."""
 
 from __future__ import annotations
 
@@ -90,11 +90,13 @@ class StageLog:
             self._in_multi.add(connection)
         elif verb in (b"EXEC", b"DISCARD"):
             self._in_multi.discard(connection)
-        for place, (key, kind, value) in enumerate(_operations_of(words)):
+        for index, (key, kind, value) in enumerate(_operations_of(words)):
             key = key_in(self._buckets.get(connection, BUCKET), key)
             # The reply of a queued command does not say when it runs.
             kind = "update" if connection in self._in_multi else kind
-            seq = sum(one.client == client and one.writes for one in operations) + (kind != "read")
+            seq = sum(earlier.client == client and earlier.writes for earlier in operations) + (
+                kind != "read"
+            )
             operation = Operation(
                 len(operations), client, client, seq, key, kind, node.name, start_ms, value=value
             )
@@ -103,9 +105,9 @@ class StageLog:
             if not self._journal.answered(operation, reply) or kind != "read":
                 continue
             if verb == b"SADIK.GET":
-                operation.values = tuple(Seen(one.value) for one in read_reply(reply).siblings)
+                operation.values = tuple(Seen(sibling.value) for sibling in read_reply(reply).siblings)
             else:
-                shown = reply[place] if isinstance(reply, list) else reply
+                shown = reply[index] if isinstance(reply, list) else reply
                 operation.values = (Seen(shown),) if isinstance(shown, bytes) else ()
                 operation.newest_only = True
 
@@ -123,7 +125,7 @@ class StageLog:
                     setattr(record, field, names.get(getattr(record, field), getattr(record, field)))
         for fault in history.faults:
             fault.nodes, fault.others = (
-                tuple(names[one] for one in side) for side in (fault.nodes, fault.others)
+                tuple(names[name] for name in side) for side in (fault.nodes, fault.others)
             )
         for operation in history.operations:
             operation.reason = self.names.with_node_names(operation.reason)
