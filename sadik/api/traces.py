@@ -1,7 +1,8 @@
 """Records the requests of a node's clients as lines of CSV, for ``sadik record``.
 
-While no trace is recorded, no request meets any of this code. A *tap* hides a method of a server behind an
-attribute of the instance, and deletes the attribute when the trace ends.
+While no trace is recorded, requests never reach this code. A *tap* is a hook that reports a server's requests
+for the duration of a trace. For example, it shadows a method of the server with an instance attribute, and
+deletes the attribute when the trace ends.
 
 A trace stays in memory until the operator's command fetches it. The node writes no file.
 """
@@ -131,7 +132,7 @@ class TraceBuffer:
         """Add a line for each request. An error ends the trace, and never reaches a client.
 
         Args:
-            requests: A generator, so that its work counts against the limit of processor time.
+            requests: A generator, so that its work counts against the limit on CPU time.
         """
         if self._ended:
             return
@@ -170,13 +171,13 @@ class TraceBuffer:
         return "processor time" if now_ns() >= deadline_ns else ""
 
     def end(self, reason: EndReason) -> None:
-        """Take no more requests. The first reason counts."""
+        """Stop recording. If called repeatedly, the first reason is kept."""
         if not self._ended:
             self._ended, self._ended_ns = reason, self._clock.monotonic_ns()
             self._on_end()
 
     def piece(self, offset: int) -> TracePiece:
-        """The lines from a byte on. The lines before that byte are dropped.
+        """Return the lines from the byte ``offset`` on, and drop the data before it.
 
         Raises:
             InvalidRequest: The trace does not have this byte, or no longer.

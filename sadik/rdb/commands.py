@@ -1,4 +1,4 @@
-"""The Redis commands that make a key with a given value."""
+"""Generates the Redis commands that recreate a key with a given value."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _FILLER: Final = [b"", b""]
 
 
 def commands_of(key: bytes, value: RdbValue, expires_at_ms: int | None = None) -> Iterator[list[bytes]]:
-    """The commands that replace a key. They must run in their order, and may all run again.
+    """Yield the commands that replace a key. They must run in order, and the sequence may be repeated.
 
     A command has at most ``COMMAND_ELEMENTS`` elements. Only a single element exceeds ``COMMAND_BYTES``.
     No command sets the time at which a stream's consumer was last seen. A stream's counts need Redis 7.
@@ -69,9 +69,9 @@ def _hash_commands(key: bytes, value: RdbHash) -> Iterator[list[bytes]]:
 
 def _stream_commands(key: bytes, stream: RdbStream) -> Iterator[list[bytes]]:
     # XCLAIM takes only entries that exist. So a deleted entry that is pending is added, and removed again.
-    pending = {one.id for group in stream.groups for one in group.pending}
+    pending = {entry.id for group in stream.groups for entry in group.pending}
     deleted = sorted(pending.difference(entry_id for entry_id, _ in stream.entries))
-    for entry_id, words in merge(stream.entries, ((one, _FILLER) for one in deleted)):
+    for entry_id, words in merge(stream.entries, ((deleted_id, _FILLER) for deleted_id in deleted)):
         yield [b"XADD", key, _ID % entry_id, *words]
     if not stream.entries and not deleted:
         yield [b"XADD", key, b"MAXLEN", b"0", b"0-1", *_FILLER]
@@ -80,13 +80,15 @@ def _stream_commands(key: bytes, stream: RdbStream) -> Iterator[list[bytes]]:
         yield [b"XGROUP", b"CREATE", key, group.name, _ID % group.last_id, *read]
         for consumer in group.consumers:
             yield [b"XGROUP", b"CREATECONSUMER", key, group.name, consumer.name]
-        for one in group.pending:
-            claim = [b"XCLAIM", key, group.name, one.consumer, b"0", _ID % one.id]
-            counts = [b"TIME", b"%d" % one.delivered_at_ms, b"RETRYCOUNT", b"%d" % one.deliveries]
+        for entry in group.pending:
+            claim = [b"XCLAIM", key, group.name, entry.consumer, b"0", _ID % entry.id]
+            counts = [b"TIME", b"%d" % entry.delivered_at_ms, b"RETRYCOUNT", b"%d" % entry.deliveries]
             yield [*claim, *counts, b"FORCE", b"JUSTID"]
-    # XDEL raises the greatest deleted id, so a trim removes the entries before the first one.
-    inner = [one for one in deleted if stream.entries and one > stream.entries[0][0]]
-    yield from ([b"XDEL", key, *words] for words in _command_chunks((_ID % one,) for one in inner))
+    # XDEL raises the stream's maximum deleted id, so placeholders before the first entry are trimmed instead.
+    inner = [deleted_id for deleted_id in deleted if stream.entries and deleted_id > stream.entries[0][0]]
+    yield from (
+        [b"XDEL", key, *words] for words in _command_chunks((_ID % deleted_id,) for deleted_id in inner)
+    )
     if len(inner) < len(deleted):
         yield [b"XTRIM", key, b"MAXLEN", b"%d" % len(stream.entries)]
     counts = [b"ENTRIESADDED", b"%d" % stream.entries_added, b"MAXDELETEDID", _ID % stream.max_deleted_id]

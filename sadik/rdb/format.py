@@ -1,4 +1,4 @@
-"""The numbers of the RDB format, and the encoding of its lengths and strings."""
+"""The constants of the RDB format, and the encoding of its lengths and strings."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The strings into which Redis packs small collections. Each reader is a ``source.Unpack``.
+"""Redis' compact encodings of small collections: ziplists, zipmaps, intsets and listpacks.
 
-Listpacks are the usual form since Redis 7, so a kernel reads them.
+Each decoder here is a ``source.Unpack``. Listpacks are the usual encoding since Redis 7, so a kernel decodes
+them, and this module only encodes them.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ _ZIPLIST_INTEGER_BYTES: Final = {0xFE: 1, 0xC0: 2, 0xF0: 3, 0xD0: 4, 0xE0: 8}
 _INTSET_CODES: Final = {2: "h", 4: "i", 8: "q"}
 _BAD_ZIPLIST: Final = "a ziplist is damaged"
 DISPUTED_LENGTHS: Final = frozenset((1 << bits) - 1 - 5 for bits in (14, 21, 28))
-"""The lengths of strings that no form of a listpack brings to all servers. The first is 16,378.
+"""The string lengths for which no listpack encoding is accepted by all servers. The first is 16,378.
 
-With its head of five bytes, such a string has a size of all ones. Servers before Redis 8.8 and Valkey 9.1
-expect a zero before that size, and later ones expect none. Both crash on the other form.
+With its five-byte header, such a string has a size whose bits are all ones. In the back-length field after
+the entry, servers before Redis 8.8 and Valkey 9.1 expect a zero byte before that size, and later ones expect
+none. Each crashes on the other form.
 """
 
 
@@ -105,7 +107,7 @@ def _listpack_item(item: bytes | int) -> bytes:
 
 
 def _with_size(item: bytes, short_sizes: bool) -> bytes:
-    """An item with its size behind it, in groups of seven bits. Only the first group lacks the top bit."""
+    """Append an item's size (the back-length) in 7-bit groups. Only the first group lacks the top bit."""
     size = len(item)
     if size < 1 << 7:
         return item + size.to_bytes()

@@ -39,9 +39,9 @@ def _size_of(file: IO[bytes]) -> int | None:
 
 
 class RdbReader:
-    """Gives the keys of a file, and holds only one of them in memory. Raises ``UnreadableRdbError``.
+    """Iterates over a file's keys, holding one in memory at a time. Raises ``UnreadableRdbError``.
 
-    The checksum stands at the end. So only a complete pass proves that the keys are intact.
+    The checksum is at the end of the file, so only a complete pass proves that the keys are intact.
 
     Args:
         value_bytes_max: The memory that one value may take.
@@ -94,7 +94,7 @@ class RdbReader:
             yield RdbSkipped(f"the bytes from offset {source.offset} on, such as the commands of an AOF file")
 
     def _skip(self, opcode: int) -> str | None:
-        """Pass over a part that is no key. Returns its name if a user may miss it."""
+        """Skip a record that is not a key. Return its description if a user might miss it."""
         source = self._source
         match opcode:
             case format.AUXILIARY:
@@ -127,7 +127,7 @@ class RdbReader:
 
 
 def is_intact(payload: bytes) -> bool:
-    """Whether a DUMP payload has the right checksum. Data with its own CRC behind it has the CRC 0."""
+    """Whether a DUMP payload has the right checksum. Data followed by its own CRC has the CRC 0."""
     return len(payload) >= _FOOTER_BYTES and kernel.crc64(payload) == 0
 
 

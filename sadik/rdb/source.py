@@ -1,4 +1,4 @@
-"""Reads the lengths, strings and numbers of an RDB file. Each length is checked before it takes memory."""
+"""Reads the lengths, strings and numbers of an RDB file. Each length is checked before any allocation."""
 
 from __future__ import annotations
 
@@ -26,12 +26,13 @@ Unpack = Callable[[bytes, int], list[bytes]]
 
 
 def finished(reading: Reading[T]) -> T:
+    """Run a stepwise read to its end, and return its result."""
     try:
         while True:
             next(reading)
     except StopIteration as end:
-        found: T = end.value
-        return found
+        result: T = end.value
+        return result
 
 
 class RdbSource:
@@ -74,7 +75,7 @@ class RdbSource:
         return self._at == len(self._block) and not self._fill(1)
 
     def _fill(self, size: int) -> bool:
-        """Begin a block of at least ``size`` bytes. Only the bytes that really come take memory."""
+        """Start a new block of at least ``size`` bytes. Only bytes that actually arrive take memory."""
         parts = [self._block[self._at :]]
         missing = size - len(parts[0])
         while missing > 0:
@@ -105,8 +106,8 @@ class RdbSource:
         return self._block[self._at - 1]
 
     def time(self) -> int:
-        found: int = INT64.unpack(self.take(8))[0]
-        return found
+        time_ms: int = INT64.unpack(self.take(8))[0]
+        return time_ms
 
     def length(self) -> int:
         return self._length(self.byte())
@@ -148,7 +149,7 @@ class RdbSource:
             raise self.error(str(damage), back=stored) from None
 
     def skip_string(self) -> None:
-        """Pass over a string of any size."""
+        """Skip a string of any size."""
         first = self.byte()
         if first == 0xC3:
             size, _expanded = self.length(), self.length()

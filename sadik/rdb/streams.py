@@ -53,7 +53,8 @@ def read_stream(kind: int, source: RdbSource) -> Reading[RdbStream]:
         except (ValueError, IndexError, struct.error):
             raise source.error("a block of a stream is damaged", source.offset - offset) from None
         if any(
-            one[0] >= other[0] for one, other in pairwise([entries[-1] if entries else _NO_ENTRY, *block])
+            earlier[0] >= later[0]
+            for earlier, later in pairwise([entries[-1] if entries else _NO_ENTRY, *block])
         ):
             raise source.error("the ids of a stream do not rise", source.offset - offset)
         entries += block
@@ -115,10 +116,10 @@ def _read_group(kind: int, source: RdbSource, stream: RdbStream) -> Reading[RdbG
         source.reserve(5 * ITEM_BYTES * len(step))
         for _ in step:
             raw = source.take(_RAW_ID.size)
-            one = unowned[raw] = RdbPending(_RAW_ID.unpack(raw), NO_CONSUMER, source.time(), _count(source))
-            if one.id <= (group.pending[-1].id if group.pending else (0, 0)):
+            entry = unowned[raw] = RdbPending(_RAW_ID.unpack(raw), NO_CONSUMER, source.time(), _count(source))
+            if entry.id <= (group.pending[-1].id if group.pending else (0, 0)):
                 raise source.error("the ids of a group's pending entries do not rise")
-            group.pending.append(one)
+            group.pending.append(entry)
         yield
     consumers: dict[bytes, RdbConsumer] = {}
     for step in source.steps():
@@ -170,10 +171,16 @@ def _skip_producers(source: RdbSource) -> Reading[None]:
 
 def stream_type(stream: RdbStream) -> int:
     """The oldest RDB type that can hold all of a stream's state."""
-    if any(one.active_at_ms != one.seen_at_ms for group in stream.groups for one in group.consumers):
+    if any(
+        consumer.active_at_ms != consumer.seen_at_ms
+        for group in stream.groups
+        for consumer in group.consumers
+    ):
         return format.STREAM_WITH_ACTIVITY
     is_whole = stream.entries_added == len(stream.entries) and not any(stream.max_deleted_id)
-    if is_whole and all(one.entries_read == _implied_reads(stream, one.last_id) for one in stream.groups):
+    if is_whole and all(
+        group.entries_read == _implied_reads(stream, group.last_id) for group in stream.groups
+    ):
         return format.STREAM
     return format.STREAM_WITH_COUNTS
 
@@ -227,13 +234,13 @@ def _group_parts(kind: int, group: RdbGroup) -> Iterator[bytes]:
     owned: dict[bytes, list[bytes]] = {}
     for first in range(0, len(group.pending), STEP):
         parts: list[bytes] = []
-        for one in group.pending[first : first + STEP]:
-            raw = _RAW_ID.pack(*one.id)
-            owned.setdefault(one.consumer, []).append(raw)
-            parts += raw, INT64.pack(one.delivered_at_ms), encode_length(one.deliveries)
+        for entry in group.pending[first : first + STEP]:
+            raw = _RAW_ID.pack(*entry.id)
+            owned.setdefault(entry.consumer, []).append(raw)
+            parts += raw, INT64.pack(entry.delivered_at_ms), encode_length(entry.deliveries)
         yield b"".join(parts)
     # Redis refuses a pending entry whose consumer is not listed.
-    consumers = {one.name: one for one in group.consumers}
+    consumers = {consumer.name: consumer for consumer in group.consumers}
     consumers |= {name: RdbConsumer(name, 0, 0) for name in owned if name not in consumers}
     yield encode_length(len(consumers))
     for name, consumer in consumers.items():

@@ -25,30 +25,32 @@ ValueReader = Callable[[RdbSource], Reading[RdbValue | None]]
 """A function that reads one value. It returns None for a skipped type, and notes it in ``omitted``."""
 
 
-def _add(source: RdbSource, found: dict[bytes, T], pairs: list[tuple[bytes, T]]) -> None:
-    count = len(found) + len(pairs)
-    found.update(pairs)
-    if len(found) < count:
+def _add(source: RdbSource, elements: dict[bytes, T], pairs: list[tuple[bytes, T]]) -> None:
+    count = len(elements) + len(pairs)
+    elements.update(pairs)
+    if len(elements) < count:
         raise source.error("a collection has an element twice")
 
 
 def _read_pairs(source: RdbSource, read: Callable[[], T]) -> Reading[dict[bytes, T]]:
     """Read a count and as many names. ``read`` reads the value behind each name."""
-    found: dict[bytes, T] = {}
+    elements: dict[bytes, T] = {}
     for step in source.steps():
-        _add(source, found, [(source.string(), read()) for _ in step])
+        _add(source, elements, [(source.string(), read()) for _ in step])
         yield
-    return found
+    return elements
 
 
 def _parse_pairs(
     source: RdbSource, names: list[bytes], texts: list[bytes], parse: Callable[[bytes], T]
 ) -> Reading[dict[bytes, T]]:
-    found: dict[bytes, T] = {}
+    elements: dict[bytes, T] = {}
     for at in range(0, len(names), STEP):
-        _add(source, found, list(zip(names[at : at + STEP], map(parse, texts[at : at + STEP]), strict=True)))
+        _add(
+            source, elements, list(zip(names[at : at + STEP], map(parse, texts[at : at + STEP]), strict=True))
+        )
         yield
-    return found
+    return elements
 
 
 def _string(source: RdbSource) -> Reading[bytes]:
@@ -95,9 +97,9 @@ def _packed_set(unpack: Unpack, source: RdbSource) -> Reading[RdbSet]:
 # Sorted sets.
 
 
-def _score(source: RdbSource, given: bytes | float) -> float:
+def _score(source: RdbSource, raw: bytes | float) -> float:
     try:
-        score = float(given)
+        score = float(raw)
     except ValueError:
         score = math.nan
     if math.isnan(score):
@@ -135,43 +137,45 @@ def _packed_hash(unpack: Unpack, source: RdbSource) -> Reading[RdbHash]:
     return RdbHash((yield from _parse_pairs(source, items[::2], items[1::2], bytes)))
 
 
-def _add_field(source: RdbSource, found: RdbHash, name: bytes, value: bytes, at_ms: int) -> None:
+def _add_field(source: RdbSource, result: RdbHash, name: bytes, value: bytes, at_ms: int) -> None:
     if not -1 <= at_ms < 1 << 63:
         raise source.error("the expiry of a field is out of range")
-    _add(source, found.fields, [(name, value)])
+    _add(source, result.fields, [(name, value)])
     if at_ms != -1:
-        found.expiries[name] = at_ms
+        result.expiries[name] = at_ms
 
 
 def _expiring_hash(source: RdbSource) -> Reading[RdbHash]:
-    found, earliest = RdbHash({}), source.time()
+    result, earliest = RdbHash({}), source.time()
     for step in source.steps():
         for _ in step:
             later = source.length()
-            _add_field(source, found, source.string(), source.string(), earliest + later - 1 if later else -1)
+            _add_field(
+                source, result, source.string(), source.string(), earliest + later - 1 if later else -1
+            )
         yield
-    return found
+    return result
 
 
 def _packed_expiring_hash(source: RdbSource) -> Reading[RdbHash]:
-    found, _earliest, items = RdbHash({}), source.time(), source.items(kernel.listpack_items, 3)
+    result, _earliest, items = RdbHash({}), source.time(), source.items(kernel.listpack_items, 3)
     for at in range(0, len(items), 3):
         name, value, time = items[at : at + 3]
         if not time.isdigit() or len(time) > 19:
             raise source.error("the expiry of a field is not a number")
-        _add_field(source, found, name, value, int(time) or -1)
+        _add_field(source, result, name, value, int(time) or -1)
         if not at % STEP:
             yield
-    return found
+    return result
 
 
 def _valkey_expiring_hash(source: RdbSource) -> Reading[RdbHash]:
-    found = RdbHash({})
+    result = RdbHash({})
     for step in source.steps():
         for _ in step:
-            _add_field(source, found, source.string(), source.string(), source.time())
+            _add_field(source, result, source.string(), source.string(), source.time())
         yield
-    return found
+    return result
 
 
 # Values that are skipped.

@@ -155,7 +155,8 @@ class RdbWriter:
         self._start = file.tell()
         self._db = -1
         self._crc = 0
-        # Leading zeros do not count in the checksum, and no server loads a file that is left unfinished.
+        # The header is zeros until ``finish``. Leading zeros do not affect the checksum, and no server loads
+        # a file that is left unfinished.
         self._block = bytearray(format.HEADER_BYTES)
 
     @property
@@ -171,7 +172,7 @@ class RdbWriter:
         return f"{redis}, and Valkey{' up to 9.0' if has_end else ''}"
 
     def write(self, found: RdbKey) -> None:
-        """Add a key. An empty collection is no key, unless it is a stream."""
+        """Add a key. An empty collection is skipped, unless it is a stream."""
         if is_empty(found.value):
             return
         kind, block = _type_of(found.value, self._valkey), self._block

@@ -1,8 +1,11 @@
-"""Client-side caching: remembers the keys that connections have read, and tells them of changes.
+"""Client-side caching (CLIENT TRACKING): records the keys that clients have read, and invalidates them.
 
-The node gets a notice of each write from each replica (``features/events/notices.py``). A notice may overtake
-the reply of a read that has still seen the old value. So a key that changes during a read is invalidated
-behind the reply.
+Each replica sends this node a *notice* of each write in a tracked bucket (``features/events/notices.py``). A
+notice names the key and a *fingerprint* of the written record, which identifies the write across replicas. A
+*gap* means that any key may have changed unnoticed, so the client must invalidate all keys.
+
+A notice may overtake the reply of a read that still saw the old value. So if a key changes while it is being
+read, its invalidation is sent after the reply.
 """
 
 from __future__ import annotations
@@ -43,16 +46,16 @@ _MEMORY_SHARE: Final = 0.2
 _ENTRY_BYTES: Final = 500
 """The memory of one key of one connection, without the key's own bytes."""
 _BUCKETS_MAX: Final = 64
-"""The most buckets that are tracked for a connection. Beyond that it must forget its cached keys."""
+"""The most buckets that are tracked for a connection. Beyond that, all its cached keys are invalidated."""
 _BUSY_MAX: Final = 32_768
-"""A connection whose running commands have more keys must forget all cached keys."""
+"""If a connection's running commands have more keys than this, all its cached keys are invalidated."""
 _FINGERPRINTS_MAX: Final = 16_384
 _UNKNOWN: Final = [-1]
 """The fingerprints of a change whose author is unknown."""
 _REPLICAS_S: Final = 0.05
 """The longest wait of a broadcast for the notices of all replicas."""
 _SESSION_COMMANDS: Final = frozenset({"select", "sadik.use", "auth", "hello", "client|tracking"})
-"""After these commands, the further commands of an EXEC may read keys that nobody tracks."""
+"""After one of these commands, the later commands of an EXEC may read keys that are not tracked."""
 
 _Place = TypeVar("_Place")
 _Address = tuple[bytes, bytes]
@@ -69,9 +72,9 @@ class Tracker:
         is_broken: The connection that gets the invalidations is gone.
         buckets: The buckets that the connection has used.
         keys: The keys that the client may have cached.
-        reading, writing: The keys of the commands under way. Writes only count with NOLOOP.
-        changes: The fingerprints of the changes that these keys have had meanwhile.
-        has_gap: Any of them may have changed.
+        reading, writing: The keys of the commands in flight. Writes are recorded only with NOLOOP.
+        changes: The fingerprints of the changes to these keys while the commands were in flight.
+        has_gap: Any of these keys may have changed unnoticed.
     """
 
     def __init__(self, table: TrackingTable, session: Session) -> None:
@@ -88,7 +91,7 @@ class Tracker:
 
     @property
     def takes_batches(self) -> bool:
-        """Whether kernels may run the next commands, which the tracker then does not see."""
+        """Whether the next commands may use the fast path, where the tracker does not see them."""
         return self.mode == "optin" and not (self.is_marked or self.noloop)
 
     def matches(self, key: bytes) -> bool:
@@ -98,9 +101,9 @@ class Tracker:
     def begin(self, bucket: bytes, jobs: Sequence[Job]) -> None:
         """Note the keys of some commands, before these run."""
         for job in jobs:
-            for one in job.inner or (job,):
-                if one.command is not None:
-                    self._note(bucket, one)
+            for inner in job.inner or (job,):
+                if inner.command is not None:
+                    self._note(bucket, inner)
             name = "" if job.command is None else job.command.name
             self.is_marked &= job.reply is QUEUED or name == "multi" or name.startswith("client|")
         self.table.begin(self)
@@ -121,9 +124,9 @@ class Tracker:
     def end(self, jobs: Sequence[Job]) -> None:
         """Finish tracking some commands, after their replies are sent."""
         for job in jobs:
-            commands = [one.command for one in job.inner or () if one.command is not None]
-            if any(one.name in _SESSION_COMMANDS for one in commands) and any(
-                one.uses_data for one in commands
+            commands = [inner.command for inner in job.inner or () if inner.command is not None]
+            if any(command.name in _SESSION_COMMANDS for command in commands) and any(
+                command.uses_data for command in commands
             ):
                 self.has_gap = True
         self.table.end(self)
@@ -160,7 +163,7 @@ class TrackingTable:
         self._busy: dict[_Address, dict[Tracker, None]] = {}
         self._users: dict[bytes, dict[Tracker, None]] = {}
         self._broadcast: dict[bytes, dict[Tracker, None]] = {}
-        # By bucket, key and fingerprint, the notices that have come of a write which is not broadcast yet.
+        # For each write that is not broadcast yet (bucket, key, fingerprint), the number of notices received.
         self._counts: Counter[tuple[bytes, bytes, int]] = Counter()
         self._overdue: list[tuple[bytes, bytes, int]] = []
         # By the fingerprint of a record, the client with NOLOOP that has written it.
@@ -232,7 +235,8 @@ class TrackingTable:
             self._invalidate_all(tracker)
             return
         if not all(self._batches.view.up):
-            # A fallback keeps writes among its hints, and sends no notice.
+            # A fallback stores writes as hints, and sends no notice. So a key without a live primary is
+            # invalidated at once.
             changes |= {address: _UNKNOWN for address in reading if not self._replicas_of(*address)}
         for address in () if tracker.prefixes else reading:
             if address not in tracker.keys:
@@ -285,7 +289,11 @@ class TrackingTable:
                 self._count_notices(bucket, notice.keys)
         elif notice.author in self.trackers:
             self._authors.update(
-                {one: notice.author for fingerprints in notice.keys.values() for one in fingerprints}
+                {
+                    fingerprint: notice.author
+                    for fingerprints in notice.keys.values()
+                    for fingerprint in fingerprints
+                }
             )
             while len(self._authors) > _FINGERPRINTS_MAX:
                 self._authors.popitem(last=False)
@@ -298,7 +306,9 @@ class TrackingTable:
                 self._invalidate(tracker, address[0], [address[1]])
 
     def _is_foreign_write(self, tracker: Tracker, fingerprints: list[int]) -> bool:
-        return not tracker.noloop or any(self._authors.get(one) != tracker.session.id for one in fingerprints)
+        return not tracker.noloop or any(
+            self._authors.get(fingerprint) != tracker.session.id for fingerprint in fingerprints
+        )
 
     def _count_notices(self, bucket: bytes, keys: Mapping[bytes, list[int]]) -> None:
         """Broadcast a write once all of its replicas have it. The client's next read then sees the write."""
@@ -306,7 +316,7 @@ class TrackingTable:
         for key, fingerprints in keys.items():
             if any(tracker.matches(key) for tracker in self._broadcast[bucket]):
                 replicas = self._replicas_of(bucket, key)
-                for write in [(bucket, key, one) for one in fingerprints]:
+                for write in [(bucket, key, fingerprint) for fingerprint in fingerprints]:
                     self._counts[write] += 1
                     if self._counts[write] >= replicas:
                         due.append(write)
@@ -315,21 +325,21 @@ class TrackingTable:
             self._on_overdue()
 
     def _on_overdue(self) -> None:
-        """Broadcast the writes that some replica is late with. Its notice will be broadcast, too."""
+        """Broadcast the writes whose notice from some replica is late. That notice is broadcast again."""
         self._send_broadcasts(self._overdue)
         self._overdue = list(self._counts)
         if self._overdue:
             asyncio.get_running_loop().call_later(_REPLICAS_S, self._on_overdue)
 
     def _send_broadcasts(self, writes: Iterable[tuple[bytes, bytes, int]]) -> None:
-        news: dict[tuple[Tracker, bytes], dict[bytes, None]] = {}
-        for bucket, key, one in [write for write in writes if self._counts.pop(write, 0)]:
+        changed_keys: dict[tuple[Tracker, bytes], dict[bytes, None]] = {}
+        for bucket, key, fingerprint in [write for write in writes if self._counts.pop(write, 0)]:
             for tracker in self._broadcast.get(bucket, ()):
                 if (bucket, key) in tracker.writing:
-                    _note_change(tracker, (bucket, key), [one])
-                elif tracker.matches(key) and self._is_foreign_write(tracker, [one]):
-                    news.setdefault((tracker, bucket), {})[key] = None
-        for (tracker, bucket), keys in news.items():
+                    _note_change(tracker, (bucket, key), [fingerprint])
+                elif tracker.matches(key) and self._is_foreign_write(tracker, [fingerprint]):
+                    changed_keys.setdefault((tracker, bucket), {})[key] = None
+        for (tracker, bucket), keys in changed_keys.items():
             self._invalidate(tracker, bucket, list(keys))
 
     # Invalidations.
@@ -369,15 +379,15 @@ class TrackingTable:
 
 
 def _note_change(tracker: Tracker, address: _Address, fingerprints: list[int]) -> None:
-    known = tracker.changes.setdefault(address, [])
+    recorded = tracker.changes.setdefault(address, [])
     if tracker.noloop:
-        known += fingerprints
-        if len(known) > _FINGERPRINTS_MAX:
-            known[:] = _UNKNOWN
+        recorded += fingerprints
+        if len(recorded) > _FINGERPRINTS_MAX:
+            recorded[:] = _UNKNOWN
 
 
-def _remove(table: dict[_Place, dict[Tracker, None]], place: _Place, tracker: Tracker) -> None:
-    if (trackers := table.get(place)) is not None:
+def _remove(table: dict[_Place, dict[Tracker, None]], key: _Place, tracker: Tracker) -> None:
+    if (trackers := table.get(key)) is not None:
         trackers.pop(tracker, None)
         if not trackers:
-            del table[place]
+            del table[key]

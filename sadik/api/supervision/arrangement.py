@@ -1,9 +1,10 @@
-"""Brings the layout in line with the number of processes that the operator has asked for.
+"""Changes a node's number of processes to the number that the operator has asked for.
 
-The first process decides which further processes must run. It commits the new layout when all of them are
-members, and the ordinary moves carry the data. A process that has given all its data away ends, and the first
-process removes it from the members. Every step follows from the layout and the directory, so a restart at any
-moment goes on from there.
+Each process is a cluster member of its own. The node's first process decides which further processes must
+run, and commits a new layout once all of them are members. Ordinary rebalancing then transfers the data. A
+process that has handed over all its data is *spare*: it exits, and the first process removes it from the
+members. Every step is derived from the layout and the data directory, so a restart at any moment continues
+from there.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from sadik.storage.reserve import reserve_of
 log = logging.getLogger("sadik.supervisor")
 
 _PAUSES: Final = Backoff(1000, 30_000)
-"""The pauses between attempts to commit. Nodes that start together must not keep splitting the votes."""
+"""The backoff between commit attempts. Nodes that start together must not keep splitting the vote."""
 _REPORT_AFTER_NS: Final = 5_000_000_000
 """A wait is reported after this time. At a start, links and gossip take less."""
 _COPY_COST: Final = 1.5
-"""Bytes of disk for a byte that moves: the copy, its snapshot, and the record of the original's removal."""
+"""Disk bytes needed per rebalanced byte: the copy, its snapshot, and the record of the original's removal."""
 
 
 class Arrangement:
@@ -74,8 +75,8 @@ class Arrangement:
         members, me = self._members, self._members.me
         if me not in members.present():
             return
-        own = [name for name in members.state.layout.everybody if node_of(name) == me]
-        self.needed = {*range(1, self._wanted + 1), *map(process_number, own)}
+        own_processes = [name for name in members.state.layout.everybody if node_of(name) == me]
+        self.needed = {*range(1, self._wanted + 1), *map(process_number, own_processes)}
         self._remove_spare()
         self._report_wait(await self._commit())
 
@@ -95,34 +96,41 @@ class Arrangement:
             return ""
         if not layout.is_settled:
             return f"the data of layout {layout.version} is still moving"
-        if self._wanted > count and (whole := still_whole(self._node.buckets, layout)):
-            if whole[0].name != self._named:
-                self._named = whole[0].name
+        if self._wanted > count and (buckets := still_whole(self._node.buckets, layout)):
+            if buckets[0].name != self._named:
+                self._named = buckets[0].name
                 log.warning("with %d processes, %s", self._wanted, warning(self._named))
             # Any user may read this reason, so only the log names the bucket.
             return f"{warning(None)}. The log of the node names it"
-        # A move may stall while a node is down, and would keep the operator from replacing that node.
+        # Rebalancing may stall while a node is down, and would keep the operator from replacing that node.
         names = {*layout.names, *(process_name(me, at + 1) for at in range(self._wanted))}
-        if down := sorted(names - {one["node"] for one in members.members() if one["state"] == "alive"}):
+        if down := sorted(
+            names - {member["node"] for member in members.members() if member["state"] == "alive"}
+        ):
             return f"{', '.join(down)} cannot be reached"
         if self._node.clock.monotonic_ns() < self._retry_ns:
             return self._failure
         try:
             await self._check_disk(count)
-            made = await members.commits.divide(me, self._wanted)
+            committed = await members.commits.divide(me, self._wanted)
         except (SadikError, OSError) as error:
             self._failures, self._failure = self._failures + 1, str(error)
             pause_ns = jittered_ns(_PAUSES.after(self._failures), self._entropy)
             self._retry_ns = self._node.clock.monotonic_ns() + pause_ns
             return self._failure
-        log.info("layout %d: node %s goes from %d to %d processes", made.version, me, count, self._wanted)
+        log.info(
+            "layout %d: node %s goes from %d to %d processes", committed.version, me, count, self._wanted
+        )
         return ""
 
     async def _check_disk(self, count: int) -> None:
-        """Raise ``StorageFull`` unless the disk can hold the moving data twice. A move cannot be undone."""
+        """Raise ``StorageFull`` unless the disk can hold a second copy of the data to be rebalanced.
+
+        Rebalancing cannot be undone.
+        """
         live, free = await self._disk()
         fewer, more = sorted((count, self._wanted))
-        # A bucket that is together may have most of the data, and moves whole.
+        # A single-partition bucket may hold most of the data, and is rebalanced as a whole.
         share = 1 if self._node.buckets.together else 1 - fewer / more
         reserve = reserve_of(live + free, self._node.config.storage.segment_bytes_max)
         needed = int(_COPY_COST * share * live) + reserve

@@ -40,11 +40,11 @@ class ChildState(msgspec.Struct, frozen=True):
     Attributes:
         node, cluster: Names from the identity record; empty until the directory is open.
         peer, advertised: The bound address for other nodes, and the address that they are told.
-        resp_cluster: The bound address for clients of Redis Cluster, or empty.
+        resp_cluster: The bound address for Redis Cluster clients, or empty.
         is_serving: The process has begun to take clients.
         needed: From the first process: numbers of the processes that must run.
-        is_arranging: From the first process: the node is about to get more processes, or their layout.
-        is_drained: The process stops, and has answered its own clients.
+        is_arranging: From the first process: more processes, or the layout for them, are still to come.
+        is_drained: The process is shutting down, and has answered its own clients.
         is_spare: The process has ended, and its directory holds no data.
     """
 
@@ -66,7 +66,7 @@ class Child:
     Args:
         wanted: The number of processes that the node is to have.
         is_new: The node's directory was empty at this start.
-        channel: Leads to the supervisor.
+        channel: The socket to the supervisor.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class Child:
             if len(arrangement.needed) < self._wanted:
                 is_arranging = not arrangement.waits and node.members.me in node.members.present()
             else:
-                # A new cluster has no data to move, so its ready line waits for the layout.
+                # A new cluster has no data to rebalance, so its "ready" line waits for the layout.
                 is_arranging = self._is_new and node.members.view.has_one_node and not arrangement.is_done
             self._update_state(needed=tuple(sorted(arrangement.needed)), is_arranging=is_arranging)
             await asyncio.sleep(_POLL_S if is_arranging else _IDLE_S)
@@ -182,7 +182,8 @@ class Child:
             self._send()
 
     def _send(self) -> None:
-        # Clients must not wait for a supervisor that stands still. The next heartbeat has the same state.
+        # A paused supervisor must not block clients, so the message may be dropped. The next heartbeat
+        # repeats the state.
         with contextlib.suppress(ConnectionError, BlockingIOError):
             self._channel.send(msgspec.json.encode(self._state))
 

@@ -1,4 +1,7 @@
-"""The supervisor's data directory: its lock, the check at the start, and the removal of spare parts."""
+"""The data directory of a multi-process node: its lock, its check at startup, and removal of spare parts.
+
+The first process uses the directory itself, and each *further* process a directory of its own below it.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ log = logging.getLogger("sadik.supervisor")
 NAME_CHARACTERS_MAX: Final = 61
 """The longest name of a node with several processes. A process adds up to three characters."""
 _SPARE: Final = "spare-process"
-"""Name of a directory while it is deleted. A start that finds half of a directory must not open it."""
+"""The name of a directory while it is being deleted, so that no start opens a half-deleted directory."""
 
 
 def asked_processes(config: NodeConfig) -> int | None:
@@ -106,17 +109,17 @@ class DataDirectory:
             self._record = record
 
     def _check_backup(self) -> None:
-        """Refuse a wrong copy of a backup before any process can spread its flushes to the others."""
+        """Refuse a bad copy of a backup before any process can spread its flush timestamps to others."""
         files, root = self._files, self._root
         further = [directories.directory_of(root, number) for number in self.found]
-        for place in (root, *further):
-            backup_mark.check_place(files, place)
+        for path in (root, *further):
+            backup_mark.check_place(files, path)
         if backup_mark.is_unchecked(files, root):
-            for place in further:
-                if files.names(place) and not files.exists(f"{place}/{identity.FROM_BACKUP}"):
-                    raise backup_mark.copied_over(place)
-        for place in (*further, root):
-            backup_mark.check_copy(files, place, self._config.parts.engines.names())
+            for path in further:
+                if files.names(path) and not files.exists(f"{path}/{identity.FROM_BACKUP}"):
+                    raise backup_mark.copied_over(path)
+        for path in (*further, root):
+            backup_mark.check_copy(files, path, self._config.parts.engines.names())
 
     def _read_first(self) -> identity.IdentityRecord | None:
         root, engine = self._root, self._config.storage.engine
@@ -141,23 +144,23 @@ class DataDirectory:
 
     def _check_further(self, first: identity.IdentityRecord) -> set[int]:
         """Check the further processes' directories; returns the numbers of those with an identity record."""
-        born = set()
+        initialized = set()
         for number in self.found:
-            place = directories.directory_of(self._root, number)
-            if record := self._read(place, process_name(first.node_id, number)):
+            path = directories.directory_of(self._root, number)
+            if record := self._read(path, process_name(first.node_id, number)):
                 if record.cluster_id != first.cluster_id:
-                    raise WrongFormat(f"{place} belongs to another cluster: bring back the right directory")
-                born.add(number)
-        for number in sorted({*(self._record.directories if self._record else ())} - born):
-            place = directories.directory_of(self._root, number)
+                    raise WrongFormat(f"{path} belongs to another cluster: bring back the right directory")
+                initialized.add(number)
+        for number in sorted({*(self._record.directories if self._record else ())} - initialized):
+            path = directories.directory_of(self._root, number)
             if not self._config.storage.accept_loss:
                 raise WrongFormat(
-                    f"{place} is missing or empty, and has held a part of this node's data. Bring it back "
+                    f"{path} is missing or empty, and has held a part of this node's data. Bring it back "
                     "from a copy, or start once with --accept-loss: other nodes then fill it with their "
                     "replicas"
                 )
-            log.warning("%s is lost, and its data is given up", place)
-        return born
+            log.warning("%s is lost, and its data is given up", path)
+        return initialized
 
 
 def _check_name(node: str | None) -> None:

@@ -1,9 +1,9 @@
 """The ports of a node with several processes, and the configuration of each process.
 
-All processes listen on the node's ports for clients. Each process also has four ports of its own, from
-``--process-ports`` on: for Redis clients, for HTTP, for other nodes, and for clients of Redis Cluster. The
-first process uses the node's own addresses for the last two, so seeds and first addresses stay as they are.
-If ``--peer`` has a path, the further processes listen on that path with ``~2``, ``~3`` and so on behind it.
+All processes listen on the node's client ports. Each process also has four ports of its own, starting at
+``--process-ports``: for Redis clients, HTTP, other nodes, and Redis Cluster clients. The first process uses
+the node's own addresses for the last two, so seed addresses and the clients' initial addresses stay valid. If
+``--peer`` is a path, the further processes listen on that path with the suffixes ``~2``, ``~3`` and so on.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Ports:
 
     Attributes:
         resp, http, probe: The shared ports.
-        cluster: The node's address for clients of Redis Cluster; None if it has none.
+        cluster: The node's address for Redis Cluster clients; None if it has none.
     Raises:
         InvalidRequest: The ports of the processes would end above 65535, or could not be advertised.
         OSError: A port is taken.
@@ -42,9 +42,9 @@ class Ports:
 
     def __init__(self, config: NodeConfig, count: int) -> None:
         self._config = config
-        has_told_port = config.advertise is not None and not config.advertise.path
-        if (has_told_port or config.resp.cluster_advertise) and not config.process_ports:
-            option = "--advertise" if has_told_port else "--resp-cluster-advertise"
+        has_advertised_port = config.advertise is not None and not config.advertise.path
+        if (has_advertised_port or config.resp.cluster_advertise) and not config.process_ports:
+            option = "--advertise" if has_advertised_port else "--resp-cluster-advertise"
             raise InvalidRequest(
                 f"{option} needs known ports for all processes: give --process-ports above 0"
             )
@@ -74,15 +74,15 @@ class Ports:
             first: Address at which nodes reach the first process. A further process joins the cluster there.
         """
         config, cluster = self._config, self.cluster
-        told = cluster and config.resp.cluster_advertise
+        advertised = cluster and config.resp.cluster_advertise
         if cluster is not None and number > 1:
             cluster = self._process_address(cluster, number, _CLUSTER)
-            told = told and Address(told.host, cluster.port)
+            advertised = advertised and Address(advertised.host, cluster.port)
         listen = self._process_address(config.resp.listen, number, _RESP)
         own = replace(
             config,
             process=number,
-            resp=replace(config.resp, listen=listen, cluster=cluster, cluster_advertise=told),
+            resp=replace(config.resp, listen=listen, cluster=cluster, cluster_advertise=advertised),
             http=replace(
                 config.http, listen=self._process_address(config.http.listen, number, _HTTP), probe=None
             ),
@@ -126,11 +126,11 @@ class Ports:
             return None
         return resp.cluster
 
-    def _process_address(self, shared: Address, number: int, place: int) -> Address:
+    def _process_address(self, shared: Address, number: int, offset: int) -> Address:
         if shared.path:
             return Address.parse_peer(f"{shared}~{number}")
         first = self._config.process_ports
-        port = first and first + PORTS_EACH * (number - 1) + place
+        port = first and first + PORTS_EACH * (number - 1) + offset
         if port > _PORT_MAX:
             raise InvalidRequest(f"process_ports {first} leaves no port below 65536 for process {number}")
         return shared.with_port(port)

@@ -1,8 +1,9 @@
-"""The supervisor: starts the processes of a node, starts them again when they die or hang, and stops them.
+"""The supervisor: starts the processes of a node, restarts them when they die or hang, and stops them.
 
-It serves no request and has neither a thread nor an event loop, so it can fork. Its children share the memory
-of the imported modules, start within a moment, and run the supervisor's version of Sadik. The system kills
-them when the supervisor dies.
+Each child (``child.py``) sends its ``ChildState`` over a socket pair, on every change and as a heartbeat. The
+supervisor serves no requests and has neither threads nor an event loop, so it can fork safely. Its children
+share the memory of the imported modules, start almost instantly, and run the supervisor's version of Sadik.
+The operating system kills them when the supervisor dies.
 """
 
 from __future__ import annotations
@@ -40,16 +41,16 @@ from sadik.settings import Address
 log = logging.getLogger("sadik.supervisor")
 
 Guard = Callable[[Callable[[], int], LogConfig], int]
-"""Runs a function, and turns its failure into a line and an exit code."""
+"""Runs a function, and turns its failure into a log line and an exit code."""
 
 _PAUSES: Final = Backoff(50, 10_000)
-"""The pauses before restarts of a process. They grow while the process keeps dying."""
+"""The backoff before a process is restarted. It grows while the process keeps dying."""
 _STEADY_NS: Final = 60_000_000_000
-"""After a process has lived this long, its restart pause begins again with the shortest."""
+"""After a process has lived this long, its restart backoff is reset."""
 SILENT_BEATS_MAX = 60
 """The supervisor kills a process that misses this many heartbeats.
 
-A probe would not find that process, because most connections reach the other processes.
+A health probe would not detect it, because most connections reach the other processes.
 """
 _WRONG_FORMAT: Final = 4
 """Exit code of a process that the cluster or its directory refuses. Another start would not help."""
@@ -83,7 +84,7 @@ class _ChildSlot:
     """The supervisor's record of one process, across its restarts.
 
     Attributes:
-        channel: Leads to the process; None while it does not run.
+        channel: The socket to the process; None while it does not run.
         deaths: The number of early exits in a row.
         due_ns: When the process is to be started.
         silent_beats: Heartbeats that the process has missed since its last message.
@@ -185,21 +186,21 @@ class Supervisor:
             # The operator has accepted only the losses that existed at the node's start.
             storage = replace(config.storage, accept_loss=False, accept_old_copy=False)
             config = replace(config, storage=storage)
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         try:
-            with theirs:
+            with child_end:
                 if not (pid := os.fork()):
-                    self._run_child(config, ours, theirs)
+                    self._run_child(config, parent_end, child_end)
         except OSError:
-            ours.close()
+            parent_end.close()
             raise
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-        slot.pid, slot.channel, slot.state = pid, ours, ChildState()
-        self._selector.register(ours, selectors.EVENT_READ, slot)
+        slot.pid, slot.channel, slot.state = pid, parent_end, ChildState()
+        self._selector.register(parent_end, selectors.EVENT_READ, slot)
 
-    def _run_child(self, config: NodeConfig, ours: socket.socket, channel: socket.socket) -> None:
+    def _run_child(self, config: NodeConfig, parent_end: socket.socket, channel: socket.socket) -> None:
         """Run a process in the child of a fork. The call never returns."""
         code = 1
         try:
@@ -208,7 +209,7 @@ class Supervisor:
             for number in _SIGNALS:
                 signal.signal(number, signal.SIG_DFL if number in process.STOP_SIGNALS else signal.SIG_IGN)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-            for inherited in (ours, *self._wakeup, *(slot.channel for slot in self._slots.values())):
+            for inherited in (parent_end, *self._wakeup, *(slot.channel for slot in self._slots.values())):
                 if inherited is not None:
                     inherited.close()
             # Only the supervisor speaks to the service manager.
@@ -242,8 +243,8 @@ class Supervisor:
             self._on_end(slot)
             return
         state, slot.silent_beats = msgspec.json.decode(message, type=ChildState), 0
-        is_news, slot.state = state != slot.state, state
-        if not is_news or not state.node or state.is_drained:
+        has_changed, slot.state = state != slot.state, state
+        if not has_changed or not state.node or state.is_drained:
             return
         slot.has_opened = True
         try:
@@ -257,7 +258,10 @@ class Supervisor:
                 self._slots.setdefault(number, _ChildSlot(number))
 
     def _kill_hanging(self) -> None:
-        """Kill silent processes. Beats count instead of time, because the supervisor may have stalled too."""
+        """Kill processes that have missed too many heartbeats.
+
+        Heartbeats are counted instead of time, because the supervisor itself may have been paused.
+        """
         now_ns = self._clock.monotonic_ns()
         if now_ns < self._beat_ns:
             return
@@ -280,7 +284,7 @@ class Supervisor:
         if state.is_spare:
             self._delete(slot)
         elif self._is_stopping:
-            # A signal does no harm to a process that has not installed its handlers yet.
+            # A process that has not installed its handlers yet dies of the stop signal, which is no failure.
             if code and -code not in process.STOP_SIGNALS:
                 self._code = self._code or max(code, 1)
         elif code < 0:
