@@ -1,4 +1,7 @@
-"""Runs one plan: clients work during faults, then the cluster heals, and its final state is recorded."""
+"""Runs one plan: clients work during faults, then the cluster heals, and its final state is recorded.
+
+``run.py`` calls ``World.live``. The invariant ``X`` stands for an unexpected exception, error or exit.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ from sadik.sim.shape import MIB
 READY_S: Final = 20.0
 CONVERGE_WITHIN_S: Final = 30.0
 CONVERGE_WITHOUT_EXCHANGE_S: Final = 180.0
-"""The time to converge without periodic exchange. A node checks only once a minute for lost hints."""
+"""The time to converge without periodic anti-entropy. Nodes check for lost hints once a minute."""
 ROT: Final[tuple[FaultKind, ...]] = ("flip", "torn")
 """The faults after which a node may refuse to start on its disk."""
 DAMAGE: Final[tuple[FaultKind, ...]] = (*ROT, *REPLACED, "sync_failed", "eio")
@@ -75,7 +78,7 @@ _POLL_S: Final = 0.1
 
 
 class World:
-    """Runs one plan on a cluster, and writes its history down.
+    """Runs one plan on a cluster, and records its history.
 
     Attributes:
         history: The history of the run, which grows while ``live`` runs.
@@ -138,8 +141,8 @@ class World:
         return true_ms(self.loop)
 
     def _told_ms(self, host: str) -> float:
-        told_s = self.cluster.network.told_s.get(host)
-        return -1 if told_s is None else true_ms(self.loop, told_s)
+        sent_s = self.cluster.network.told_s.get(host)
+        return -1 if sent_s is None else true_ms(self.loop, sent_s)
 
     # The phases of a run.
 
@@ -198,7 +201,7 @@ class World:
             sync_interval_ms=shape.sync_interval_ms,
             sync_stall_ms=1000 * 100 * plan.sync_s,
             skew_ms=max(
-                [plan.skew_ms, *(abs(one.amount) for one in plan.disturbances if one.kind == "clock")]
+                [plan.skew_ms, *(abs(fault.amount) for fault in plan.disturbances if fault.kind == "clock")]
             ),
             # Any hint may expire during a night.
             hint_life_ms=0 if plan.night_s else shape.hint_age_ms,
@@ -280,26 +283,28 @@ class World:
         node.start()
 
     def _handle_failed_node(self, node: SimNode) -> None:
-        """Treat a node that has ended by itself as an operator would.
+        """Handle a node that has exited on its own as an operator would.
 
-        A damaged, outdated or foreign disk is replaced with an empty one. After a passing error, such as no
-        room for the identity record, the node keeps its disk.
+        A damaged, outdated or foreign disk is replaced with an empty one. After a transient error, such as no
+        space for the identity record, the node keeps its disk.
         """
         now_ms = self.now_ms()
-        hurt = [fault for fault in self.history.faults if node.name in fault.nodes]
+        own_faults = [fault for fault in self.history.faults if node.name in fault.nodes]
         ended_ms = self._ended_ms[node.name]
-        full = any(one.kind == "full" and one.start_ms <= ended_ms <= one.until_ms for one in hurt)
+        full = any(
+            fault.kind == "full" and fault.start_ms <= ended_ms <= fault.until_ms for fault in own_faults
+        )
         if full and f"{identity.FILE_NAME}.new" in node.failure:
             self.history.add(Fault("crash", now_ms, now_ms, (node.name,)))
             return
         last = self._nemesis.last_end.get(node.name)
         foreign = last is not None and last.kind == "copied"
         slept = self.plan.night_s > 0 and "this node was away" in node.failure
-        is_old = node.failure == OLD_COPY and any(one.kind in ("restored", *ROT) for one in hurt)
+        is_old = node.failure == OLD_COPY and any(fault.kind in ("restored", *ROT) for fault in own_faults)
         if is_old or (node.failure.startswith("WrongFormat") and (foreign or slept)):
             self._adopt_empty_disk(node)
             return
-        rotten = any(one.kind in ROT for one in hurt)
+        rotten = any(fault.kind in ROT for fault in own_faults)
         if node.name not in self._retried_nodes and not (rotten and node.failure.startswith("CorruptRecord")):
             # The disk may be intact after a failed read or sync, so it gets a second try.
             self._retried_nodes.add(node.name)
@@ -316,7 +321,7 @@ class World:
         node.wipe()
 
     def _lose_node(self, node: SimNode) -> None:
-        """Cut the power of a node for good."""
+        """Cut the power of a node permanently."""
         if node.alive:
             node.power_cut(random.Random(self.plan.seed))
         self.cluster.lost.append(node.name)
@@ -324,7 +329,7 @@ class World:
         self.sometimes.see("node lost for good")
 
     async def _until_equal(self) -> float:
-        """Wait until no data moves and all replicas are equal. Returns that time, or -1 on timeout."""
+        """Wait until rebalancing is done and replicas are equal. Returns that time, or -1 on timeout."""
         cluster = self.cluster
         until_s = self.loop.now_s + self._converge_within_s
         while self.loop.now_s < until_s:
@@ -349,10 +354,12 @@ class World:
             return
         if fault.kind in REPLACED:
             self.sometimes.see("resurrection tried")
-        damage = [one for one in self.history.faults if node.name in one.nodes and one.kind in DAMAGE]
-        sound = fault.kind in ("crash", "derived") and all(one.until_ms < fault.start_ms for one in damage)
-        if any(one.kind in ROT for one in damage) and node.node.engine.in_doubt:
-            # Rot stays on the disk, and only a sound snapshot can name the records that it has taken.
+        damage = [other for other in self.history.faults if node.name in other.nodes and other.kind in DAMAGE]
+        sound = fault.kind in ("crash", "derived") and all(
+            other.until_ms < fault.start_ms for other in damage
+        )
+        if any(other.kind in ROT for other in damage) and node.node.engine.in_doubt:
+            # Corruption stays on the disk, and only an intact snapshot can identify the records it destroyed.
             sound = False
         self.history.add(
             Recovery(
@@ -373,19 +380,19 @@ class World:
         suspected = self._suspected[node.name] = {}
         for name in self.cluster.nodes if node.runs > 1 else ():
             if name != node.name and not node.node.peers.is_up(NodeId(name)):
-                suspected[NodeId(name)] = one = Suspicion(node.name, name, self.now_ms())
-                self.history.add(one)
+                suspected[NodeId(name)] = suspicion = Suspicion(node.name, name, self.now_ms())
+                self.history.add(suspicion)
 
         def on_up(peer: Identity) -> None:
-            if (one := suspected.pop(peer.node, None)) is not None:
-                one.end_ms = self.now_ms()
+            if (suspicion := suspected.pop(peer.node, None)) is not None:
+                suspicion.end_ms = self.now_ms()
                 if peer.node not in node.node.members.view.nodes:
                     # The peer is not in the layout, so no view will count it.
-                    one.counted_ms = one.end_ms
+                    suspicion.counted_ms = suspicion.end_ms
 
         def on_down(peer: NodeId, reason: str) -> None:
-            suspected[peer] = one = Suspicion(node.name, peer, self.now_ms())
-            self.history.add(one)
+            suspected[peer] = suspicion = Suspicion(node.name, peer, self.now_ms())
+            self.history.add(suspicion)
 
         self._placements.look()
 
@@ -401,37 +408,39 @@ class World:
 
     def _end_suspicions(self, node: SimNode, counted: Container[str]) -> None:
         """Record that the ``counted`` nodes are up in a node's view again."""
-        for one in self.history.suspicions:
-            if one.by == node.name and one.counted_ms < 0 and one.node in counted:
-                one.counted_ms = self.now_ms()
+        for suspicion in self.history.suspicions:
+            if suspicion.by == node.name and suspicion.counted_ms < 0 and suspicion.node in counted:
+                suspicion.counted_ms = self.now_ms()
 
     def _check_delivered_hints(self, node: SimNode, hints: Sequence[Hint]) -> None:
-        """Check H1: the owner of a delivered hint has stored it durably.
+        """Check H1: the target of a delivered hint has stored it durably.
 
-        Hints are skipped if the owner's disk may have lost data, or if the key has moved.
+        Hints are skipped if the target's disk may have lost data, or if the key has moved.
         """
         view = node.node.members.view
         for hint in hints:
-            owner = self.cluster.nodes[str(hint.owner)]
+            target = self.cluster.nodes[str(hint.owner)]
             holders = view.owners(view.partition_of(hint.digest), self.plan.shape.n)
-            if not hint.set or not owner.up or hint.owner not in holders:
+            if not hint.set or not target.up or hint.owner not in holders:
                 continue
-            flushed = versions.stamp_max(hint.set) <= owner.node.buckets.get(BUCKET).floor
-            if flushed or any(one.kind in LOSSES and owner.name in one.nodes for one in self.history.faults):
+            flushed = versions.stamp_max(hint.set) <= target.node.buckets.get(BUCKET).floor
+            if flushed or any(
+                fault.kind in LOSSES and target.name in fault.nodes for fault in self.history.faults
+            ):
                 continue
-            held = bytes(owner.node.engine.read_batch(1, hint.digest, MIB).data)
+            held = bytes(target.node.engine.read_batch(1, hint.digest, MIB).data)
             if versions.merge(held, hint.set) != held:
                 key = address_of(hint.name)[1]
                 self.findings.add(
-                    "H1", f"{node.name} drops a hint of {key!r} that {owner.name} has not taken"
+                    "H1", f"{node.name} drops a hint of {key!r} that {target.name} has not taken"
                 )
                 continue
-            engine: Any = owner.node.engine
+            engine: Any = target.node.engine
             safe = engine.on_disk(hint.digest)
             if versions.merge(safe, hint.set) != safe:
                 key = address_of(hint.name)[1]
                 self.findings.add(
-                    "H1", f"{node.name} drops a hint of {key!r} that {owner.name} has in memory alone"
+                    "H1", f"{node.name} drops a hint of {key!r} that {target.name} has in memory alone"
                 )
 
     def _note_members(self, node: SimNode) -> None:
@@ -460,8 +469,8 @@ class World:
         if run is not None:
             run.actors = tuple(node.actors)
             run.end_ms = self.now_ms()
-        for one in self._suspected.pop(node.name, {}).values():
-            one.end_ms = self.now_ms()
+        for suspicion in self._suspected.pop(node.name, {}).values():
+            suspicion.end_ms = self.now_ms()
         self._end_suspicions(node, self.cluster.nodes)
         node.actors.clear()
 
@@ -529,7 +538,11 @@ class World:
                 )
             )
         kept = {stored.key for node in end.nodes for stored in node.sets}
-        deleted = {one.key for one in self.history.operations if one.deletes and one.outcome == "done"}
+        deleted = {
+            operation.key
+            for operation in self.history.operations
+            if operation.deletes and operation.outcome == "done"
+        }
         self.sometimes.see("delete forgotten", len(deleted - kept))
         end.flushed_ms = self._flushed_ms
         n = self.plan.shape.replicas
@@ -546,18 +559,18 @@ class World:
         self.history.phases[-1].end_ms = self.now_ms()
 
     def _count_rare_states(self, node: SimNode) -> None:
-        """Count the rare states that a node's metrics show, and note its newest flush stamp."""
+        """Count the rare states that a node's metrics show, and note its newest flush timestamp."""
         self._flushed_ms = max(self._flushed_ms, stamp_ms(node.node.buckets.get(BUCKET).floor))
         self._exact.count(node)
-        see, figures = self.sometimes.see, node.node.instruments
+        see, metrics = self.sometimes.see, node.node.instruments
         hints = node.node.hints.statistics()
-        see("sloppy quorum", int(figures.sloppy.value))
-        see("read repaired", sum(int(one.value) for one in figures.repaired.values()))
+        see("sloppy quorum", int(metrics.sloppy.value))
+        see("read repaired", sum(int(counter.value) for counter in metrics.repaired.values()))
         see("hint kept", hints.stored)
         see("hint delivered", hints.delivered)
-        see("exchange repaired", int(figures.received[3].value))
+        see("exchange repaired", int(metrics.received[3].value))
         if any(fault.kind == "split" for fault in self.history.faults):
-            see("forwarded write after a split", int(figures.forwarded_out.value))
+            see("forwarded write after a split", int(metrics.forwarded_out.value))
         see("torn tail", int(bool(node.node.engine.statistics().details.get("torn_bytes"))))
         see("clock behind", int(node.node.hybrid.ahead_ms() > 0))
         if len(node.actors) > 1:
