@@ -1,13 +1,19 @@
 # This file has over 600 lines because it also documents the native kernel.
-"""The log engine's index: finds and reads the newest record of each digest. A key takes 36 to 41 bytes.
+"""The keydir (as in Bitcask): the log engine's in-memory index from digest to newest record.
 
-The keydir also holds the maps of the segments, so one call looks up, checks bounds and both CRCs, compares
-the digest and copies the value out. Touching a map is guarded: a truncated file or an unreadable page is an
-error of that record, and does not crash the process
+A key takes 36 to 41 bytes. The keydir also holds the memory maps of the segments, so one call looks a key up,
+checks bounds and both CRCs, compares the digest and copies the value out. Access to a map is guarded: a
+truncated file or an unreadable page is an error of that record, and does not crash the process
 (``docs/inside/decisions/0002-mapped-reads.md``).
 
-Handles name attached segments, from 0, and are used again after ``detach``. Live bytes of a segment are sums
-of record lengths rounded up to eight significant bits, which is what a slot remembers.
+A segment is identified by a *handle*. Handles count from 0, and are reused after ``detach``. The *live bytes*
+of a segment are the sum of its current records' lengths, each rounded up to eight significant bits, which is
+the precision that an index slot stores.
+
+A *removal* is the engine's own tombstone (``FLAG_REMOVED``), which deletes a key from the index. A *dead key*
+(``FLAG_DEAD``) is still indexed, but its version set holds only tombstones, so it is not counted. A *space*
+is a number that groups the records of a bucket. *Retiring* a space hides all its keys at once, and ``sweep``
+or compaction drops them later. An *entry* is a record as a segment's index lists it (``segment``).
 
 The reference is a dict from digest to location. It has no guard against SIGBUS, so reading a truncated file
 ends the process.
@@ -54,7 +60,7 @@ class Location(NamedTuple):
 
 
 class _Residency(Protocol):
-    """Says which parts of a segment are in the page cache (``storage/cold_reads.py``).
+    """Tracks which parts of a segment are in the page cache (``storage/cold_reads.py``).
 
     Attributes:
         cached: A bit for each block of 4 KiB, the lowest bit first. ``put`` sets those of new records.
@@ -63,14 +69,16 @@ class _Residency(Protocol):
     cached: bytearray
 
     def admit(self, offset: int, length: int, digest: bytes) -> bool:
-        """Called before the read of a record with a clear bit. With False, it reads as unreadable."""
+        """Called before reading a record that may not be cached. False makes the read fail as unreadable."""
 
     def request(self, offset: int, length: int) -> None:
-        """Called before the read of any other record of 64 KiB or more."""
+        """Called before reading a cached record of 64 KiB or more."""
 
 
 @dataclass
 class _Key:
+    """An index slot. ``counted`` is the rounded record length, and ``unscanned`` the full scan's mark."""
+
     segment: int
     offset: int
     seq: int
@@ -127,8 +135,8 @@ class Keydir:
     """One table per partition (the top bits of the digest), each in digest order.
 
     Attributes:
-        doubt_below: Keys with a smaller sequence number, and absent keys unless this is 0, read as errors: a
-            newer record of them may lie where nothing can be read.
+        doubt_below: Set when a part of the log is unreadable, and may hide newer records. Keys with a smaller
+            sequence number are unverified and read as errors, as do absent keys. 0 disables this.
 
     Memory: a table grows by an eighth when nine tenths full. Digests that are not evenly spread are correct,
         but slow.
@@ -152,37 +160,40 @@ class Keydir:
         return _SLOT_BYTES * len(self._keys)
 
     def growth_bytes(self) -> int:
-        """Further memory that the largest table takes for a moment when it grows."""
+        """The extra memory that the largest table needs temporarily while it is resized."""
         return 0
 
     def large_crowds(self, keys_min: int) -> dict[bytes, int]:
-        """The first halves of digests that many keys share, with estimates of their numbers of keys."""
+        """Return the digest prefixes (8 bytes) that many keys share, each with an estimated key count.
+
+        The elements of one collection share such a prefix. The reference reports none.
+        """
         return {}
 
     def shrink(self, slots: int) -> bool:
-        """Shrink tables of which a quarter is empty, about ``slots`` slots; False when all is done."""
+        """Shrink tables that are a quarter empty, about ``slots`` slots per call. Returns False when done."""
         return False
 
     def attach(self, view: Buffer, salt: Buffer, size: int, residency: _Residency | None = None) -> int:
-        """Make a segment known and return its handle; of ``view`` the first ``size`` bytes may be touched.
+        """Register a segment and return its handle. Only the first ``size`` bytes of ``view`` may be read.
 
         Raises:
             ValueError: ``size`` is beyond the view, the bitmap is too short, or 65535 segments are attached.
         """
-        held = memoryview(view).cast("B")
-        if size > len(held):
+        mapped = memoryview(view).cast("B")
+        if size > len(mapped):
             raise ValueError("size reaches beyond the view")
-        if residency is not None and 8 * _BLOCK_BYTES * len(residency.cached) < len(held):
+        if residency is not None and 8 * _BLOCK_BYTES * len(residency.cached) < len(mapped):
             raise ValueError("the bitmap of cached blocks is too short")
         codec = segment_kernel.Codec(salt)
         handle = next(number for number in range(65536) if number not in self._segments)
         if handle == 65535:
             raise ValueError("too many segments")
-        self._segments[handle] = _Segment(held, codec, size, residency)
+        self._segments[handle] = _Segment(mapped, codec, size, residency)
         return handle
 
     def detach(self, segment: int) -> Buffer:
-        """Forget a segment; returns its view. ValueError when keys still point to it."""
+        """Unregister a segment and return its view. Raises ValueError if keys still point to it."""
         self._segment(segment)
         if any(key.segment == segment for key in self._keys.values()):
             raise ValueError("keys still point to the segment")
@@ -190,19 +201,19 @@ class Keydir:
 
     def set_size(self, segment: int, size: int) -> None:
         """Set the number of bytes of a segment that may be read."""
-        found = self._segment(segment)
-        if size > len(found.view):
+        attached = self._segment(segment)
+        if size > len(attached.view):
             raise ValueError("size reaches beyond the view")
-        found.size = size
+        attached.size = size
 
     def live(self, segment: int) -> tuple[int, int, int]:
         """The number of keys in a segment, their live bytes, and its oldest dead record.
 
         The last is the smallest sequence number of a replaced or removed record, or 2**48 - 1 for none.
         """
-        found = self._segment(segment)
-        there = [key for key in self._keys.values() if key.segment == segment]
-        return len(there), sum(key.counted for key in there), found.dead_seq_min
+        attached = self._segment(segment)
+        keys = [key for key in self._keys.values() if key.segment == segment]
+        return len(keys), sum(key.counted for key in keys), attached.dead_seq_min
 
     def _segment(self, segment: int) -> _Segment:
         if segment not in self._segments:
@@ -212,10 +223,10 @@ class Keydir:
     # Adding records
 
     def _bury(self, key: _Key) -> None:
-        """Note that a segment's record is dead. A removal does not count, because it hides older records."""
+        """Track a segment's oldest obsolete record. Removals do not count: they hide older records."""
         if not key.removed:
-            found = self._segments[key.segment]
-            found.dead_seq_min = min(found.dead_seq_min, key.seq)
+            attached = self._segments[key.segment]
+            attached.dead_seq_min = min(attached.dead_seq_min, key.seq)
 
     def _forget(self, digest: bytes) -> None:
         key = self._keys.pop(digest, None)
@@ -227,19 +238,20 @@ class Keydir:
 
         Each record must be newer than all before it.
 
-        Trusts the records' CRCs, not their lengths. ``size`` grows with them. Returns how many there were.
+        The records' CRCs are trusted, but their lengths are checked. The segment's ``size`` grows to include
+        them. Returns the number of records.
 
         Raises:
             ValueError: The records are truncated, or exceed the segment's view. Earlier ones stay indexed.
             MemoryError: A table cannot grow. Earlier records stay indexed.
         """
-        found = self._segment(segment)
+        attached = self._segment(segment)
         data = bytes(records)
-        if base + len(data) > min(len(found.view), 1 << 32):
+        if base + len(data) > min(len(attached.view), 1 << 32):
             raise ValueError("records reach beyond the segment")
-        if found.residency is not None and data:
+        if attached.residency is not None and data:
             for block in range(base // _BLOCK_BYTES, (base + len(data) - 1) // _BLOCK_BYTES + 1):
-                found.residency.cached[block // 8] |= 1 << block % 8
+                attached.residency.cached[block // 8] |= 1 << block % 8
         at = count = 0
         while at < len(data):
             if len(data) - at < RECORD_HEADER_BYTES:
@@ -247,7 +259,7 @@ class Keydir:
             length, seq, digest, space, flags = _fields(data, at)
             if length > len(data) - at or seq == 0:
                 raise ValueError("records end in the middle of one")
-            found.size = max(found.size, base + at + length)
+            attached.size = max(attached.size, base + at + length)
             unscanned = digest in self._keys and self._keys[digest].unscanned
             self._forget(digest)
             if not flags & FLAG_REMOVED:
@@ -264,7 +276,8 @@ class Keydir:
 
         In a tie the first record wins, unless only the second is readable.
 
-        Removals stay, as keys that cannot be found, until ``settle``. System entries are skipped.
+        Removals stay in the index, as keys that cannot be found, until ``settle``. They shadow older records
+        that are loaded later. System entries are skipped.
 
         Returns:
             The number of indexed records, and the smallest and greatest sequence number of all entries.
@@ -308,7 +321,7 @@ class Keydir:
         0 means drop, and 1 copy. 2 is a removal that nothing newer covers, and 3 a system record. 4 is a live
         key with an unreadable record, which is flagged from now on.
 
-        Keys of retired spaces are forgotten on the way.
+        Keys of retired spaces are dropped from the index along the way.
         """
         self._segment(segment)
         mask = bytearray()
@@ -333,14 +346,14 @@ class Keydir:
         return mask
 
     def move(self, source: int, target: int, base: int, records: Buffer) -> int:
-        """Point keys to the copies of their records at ``base`` of ``target``, unless they have changed.
+        """Point keys to the copies that compaction wrote at ``base`` of ``target``, unless overwritten since.
 
-        Returns how many keys were moved. ValueError when they reach beyond the target's view.
+        Returns the number of keys moved. Raises ValueError if the records reach beyond the target's view.
         """
         self._segment(source)
-        found = self._segment(target)
+        destination = self._segment(target)
         data = bytes(records)
-        if base + len(data) > min(len(found.view), 1 << 32):
+        if base + len(data) > min(len(destination.view), 1 << 32):
             raise ValueError("records reach beyond the segment")
         at = moved = 0
         while at + RECORD_HEADER_BYTES <= len(data):
@@ -354,7 +367,7 @@ class Keydir:
                 key.segment, key.offset = target, base + at
                 moved += 1
             at += length
-        found.size = max(found.size, base + at)
+        destination.size = max(destination.size, base + at)
         return moved
 
     def relocate(self, segment: int, entries: Buffer) -> int:
@@ -377,7 +390,7 @@ class Keydir:
     # Looking up
 
     def keys_after(self, after: Buffer, count: int) -> list[tuple[bytes, int]]:
-        """The digests and spaces of a ``scan`` to the end, which reads no record. An untracked space is 0."""
+        """Return (digest, space) of the next ``count`` keys, without any read. An untracked space is 0."""
         if len(low := bytes(after)) not in (0, 16) or count < 1:
             raise ValueError("the bound is no digest, or count is below 1")
         keys = self._keys.items()
@@ -401,18 +414,19 @@ class Keydir:
         return [digest for digest in digests if self.find(digest) is not None]
 
     def flag_unreadable(self, digest: Buffer) -> bool:
-        """Answer reads of this key by an error until it is written or removed; False when it is absent."""
+        """Make reads of this key fail until it is written or removed. Returns False if it is absent."""
         key = self._keys.get(_digest(digest))
         if key is not None:
             key.unreadable = True
         return key is not None
 
-    # The full scan. Each key has a mark that it keeps through writes and compaction. A new key has none.
+    # Support for the full scan. Each key has an "unscanned" mark, which survives writes and compaction. A new
+    # key is unmarked.
 
     def mark_unscanned(self, table: int, slots: int) -> int:
         """Mark the keys of about ``slots`` slots, from a table on. Returns the next table, or 0 at the end.
 
-        Until then all digests count as marked, and new keys get the mark.
+        Until the last table is done, all digests count as marked, and new keys get the mark.
         """
         for key in self._keys.values():
             key.unscanned = True
@@ -445,15 +459,15 @@ class Keydir:
     def unscanned_after(self, after: Buffer, count: int) -> tuple[list[bytes], bytes]:
         """The next marked digests in order, and the digest to continue after, which is empty at the end.
 
-        The walk looks at ``count`` >= 1 keys. 128 keys without a mark count as one.
+        One call examines ``count`` >= 1 keys, where 128 unmarked keys count as one.
         """
-        found, looked = [], 0
+        digests, examined = [], 0
         for digest, _ in self.keys_after(after, count * _SKIPS_PER_LOOK):
-            found += [digest] * self._keys[digest].unscanned
-            looked += _SKIPS_PER_LOOK if self._keys[digest].unscanned else 1
-            if looked >= count * _SKIPS_PER_LOOK:
-                return found, digest
-        return found, b""
+            digests += [digest] * self._keys[digest].unscanned
+            examined += _SKIPS_PER_LOOK if self._keys[digest].unscanned else 1
+            if examined >= count * _SKIPS_PER_LOOK:
+                return digests, digest
+        return digests, b""
 
     def _keys_of(self, digests: Buffer) -> list[tuple[bytes, _Key | None]]:
         raw = bytes(digests)
@@ -462,33 +476,33 @@ class Keydir:
     # Reading
 
     def check_cached(self, digests: Buffer) -> None:
-        """Consult the residencies as a read of some packed digests would, but read nothing."""
+        """Run the page cache checks that reading these digests would run, but read nothing."""
         for digest, key in self._keys_of(digests):
             if key is not None and key.space not in self._retired:
                 self._may_read(digest, key)
 
     def _may_read(self, digest: bytes, key: _Key) -> bool:
-        found = self._segments[key.segment]
-        if key.unreadable or key.seq < self.doubt_below or found.size - key.offset < RECORD_HEADER_BYTES:
+        attached = self._segments[key.segment]
+        if key.unreadable or key.seq < self.doubt_below or attached.size - key.offset < RECORD_HEADER_BYTES:
             return False
-        if found.residency is None:
+        if attached.residency is None:
             return True
-        length, cached = min(key.counted, found.size - key.offset), found.residency.cached
+        length, cached = min(key.counted, attached.size - key.offset), attached.residency.cached
         # The length is rounded up, so its last 128th may belong to other records.
         last = (key.offset + length - length // 128 - 1) // _BLOCK_BYTES
         is_known = all(cached[at // 8] >> at % 8 & 1 for at in range(key.offset // _BLOCK_BYTES, last + 1))
         if is_known and length >= 1 << 16:
-            found.residency.request(key.offset, length)
-        return is_known or found.residency.admit(key.offset, length, digest)
+            attached.residency.request(key.offset, length)
+        return is_known or attached.residency.admit(key.offset, length, digest)
 
     def _header(self, digest: bytes, key: _Key) -> segment_kernel.Header | None:
         """The header of a key's record; None if it is damaged, names another key, or is cut off."""
-        found = self._segments[key.segment]
+        attached = self._segments[key.segment]
         if not self._may_read(digest, key):
             return None
-        head = bytes(found.view[key.offset : min(key.offset + RECORD_HEADER_BYTES, found.size)])
-        header = found.codec._header_at(head, key.offset, key.offset)
-        if header is None or header.digest != digest or key.offset + header.length > found.size:
+        head = bytes(attached.view[key.offset : min(key.offset + RECORD_HEADER_BYTES, attached.size)])
+        header = attached.codec._header_at(head, key.offset, key.offset)
+        if header is None or header.digest != digest or key.offset + header.length > attached.size:
             return None
         return header
 
@@ -496,9 +510,9 @@ class Keydir:
         header = self._header(digest, key)
         if header is None:
             raise CorruptRecord("the record is unreadable")
-        found = self._segments[key.segment]
-        data = bytes(found.view[key.offset : key.offset + header.length])
-        return found.codec.decode(data, key.offset, key.offset)
+        attached = self._segments[key.segment]
+        data = bytes(attached.view[key.offset : key.offset + header.length])
+        return attached.codec.decode(data, key.offset, key.offset)
 
     def read(self, digest: Buffer) -> bytes | None:
         """The value, None when absent.
@@ -510,7 +524,8 @@ class Keydir:
         whole = _digest(digest)
         key = self._keys.get(whole)
         if key is None or key.space in self._retired:
-            # Of a key in doubt a newer record may lie there; of garbage that is newer than that, none.
+            # The unreadable region may hold a newer record of an absent or unverified key. It cannot hold one
+            # of a retired key whose record is newer than the region.
             if self.doubt_below and (key is None or key.seq < self.doubt_below):
                 raise CorruptRecord("this key may lie in an unreadable region")
             return None
@@ -557,31 +572,31 @@ class Keydir:
     def scan(
         self, after: Buffer, stop: Buffer, count: int, bytes_max: int = (1 << 30) - 1, space: int = 0
     ) -> list[tuple[bytes, int, int, bytes, bytes | None]]:
-        """Up to ``count`` >= 1 (digest, space, flags, name, value) with ``after`` < digest <= ``stop``, in
-        digest order; of one ``space`` unless that is 0.
+        """Return up to ``count`` >= 1 records with ``after`` < digest <= ``stop``, in digest order.
 
-        Ends with the value that brings the values to ``bytes_max``. ``after`` may be empty: from the very
-        first. Value None and an empty name when unreadable.
+        Each is (digest, space, flags, name, value). An unreadable one has an empty name and the value None. A
+        nonzero ``space`` restricts the scan to that space, and an empty ``after`` starts it at the first key.
+        The list ends with the value that brings the total to ``bytes_max``.
 
-        Cost with a space: its own keys, and 2 ns for each other one whose digest begins with the same 10 bits
-        as one of them.
+        Cost with a space: that of its own keys, plus 2 ns for each other key whose digest begins with the
+        same 10 bits as one of them.
         """
         low, high = bytes(after), bytes(stop)
         if len(low) not in (0, 16) or len(high) != 16:
             raise ValueError("bounds are digests of 16 bytes; only the first may be empty")
         if count < 1:
             raise ValueError("count must be at least 1")
-        found: list[tuple[bytes, int, int, bytes, bytes | None]] = []
+        records: list[tuple[bytes, int, int, bytes, bytes | None]] = []
         for digest in sorted(self._keys):
             key = self._keys[digest]
-            if (low and digest <= low) or digest > high or key.removed or len(found) >= count:
+            if (low and digest <= low) or digest > high or key.removed or len(records) >= count:
                 continue
             if space and (key.space != space or space in self._retired):
                 continue
-            if sum(len(entry[4] or b"") for entry in found) >= bytes_max:
+            if sum(len(entry[4] or b"") for entry in records) >= bytes_max:
                 break
-            found.append(self._entry(digest, key))
-        return found
+            records.append(self._entry(digest, key))
+        return records
 
     def _entry(self, digest: bytes, key: _Key) -> tuple[bytes, int, int, bytes, bytes | None]:
         try:
@@ -597,14 +612,14 @@ class Keydir:
 
         The list ends with the value that reaches ``bytes_max``. It leaves out absent keys and retired spaces.
         """
-        found = []
+        records = []
         for digest, key in self._keys_of(digests):
             if bytes_max <= 0:
                 break
             if key is not None and key.space not in self._retired:
-                found.append(self._entry(digest, key))
-                bytes_max -= len(found[-1][4] or b"")
-        return found
+                records.append(self._entry(digest, key))
+                bytes_max -= len(records[-1][4] or b"")
+        return records
 
     def scan_packed(
         self,
@@ -617,34 +632,36 @@ class Keydir:
     ) -> tuple[int, bytearray, bytearray, bytearray, bytes, bytes, bytes, int]:
         """Scan a page of records into the columns of ``Engine.scan_packed``. ``count`` is at least 1.
 
-        128 keys that ``dead`` skips count as one. Keys in doubt or flagged unreadable are never skipped.
+        ``without`` lists spaces to leave out. ``dead`` selects only the dead or only the other keys, and 128
+        keys that it skips count as one towards ``count``. Unverified keys and those flagged unreadable are
+        never skipped.
 
         Cost: about 0.15 us per key that is in no cache, and 0.2 us per KiB.
         """
         last, taken, unreadable = bytes(stop), 0, 0
-        found: list[tuple[bytes, bytes, bytes]] = []
+        records: list[tuple[bytes, bytes, bytes]] = []
         left_out = set(without) | self._retired
-        looked = skipped = 0
+        examined = skipped = 0
         for digest, _, _, name, value in self.scan(
             after, stop, count * (1 if dead is None else _SKIPS_PER_LOOK)
         ):
             key = self._keys[digest]
             is_skipped = dead not in (None, key.dead) and not key.unreadable and key.seq >= self.doubt_below
             skipped += is_skipped
-            looked += not is_skipped or skipped % _SKIPS_PER_LOOK == 0
+            examined += not is_skipped or skipped % _SKIPS_PER_LOOK == 0
             if not is_skipped and key.space not in left_out:
                 if value is None:
                     unreadable += 1
                 else:
-                    found.append((digest, name, value))
+                    records.append((digest, name, value))
                     taken += len(name) + len(value)
-            if looked == count or taken >= bytes_max:
+            if examined == count or taken >= bytes_max:
                 last = digest
                 break
-        digests, names, values = ([row[part] for row in found] for part in range(3))
-        lengths = [bytearray(struct.pack(f"<{len(found)}I", *map(len, part))) for part in (names, values)]
+        digests, names, values = ([row[part] for row in records] for part in range(3))
+        lengths = [bytearray(struct.pack(f"<{len(records)}I", *map(len, part))) for part in (names, values)]
         return (
-            *(len(found), bytearray(b"".join(digests)), lengths[0], lengths[1]),
+            *(len(records), bytearray(b"".join(digests)), lengths[0], lengths[1]),
             *(b"".join(names), b"".join(values), last, unreadable),
         )
 
@@ -689,7 +706,7 @@ class Keydir:
                 self._forget(digest)
 
     def sweep(self, tables: int) -> bool:
-        """Forget the keys of retired spaces in the next ``tables`` tables; False when all is done."""
+        """Drop the keys of retired spaces from the next ``tables`` tables. Returns False when done."""
         if tables:
             for digest in [digest for digest, key in self._keys.items() if key.space in self._retired]:
                 self._forget(digest)

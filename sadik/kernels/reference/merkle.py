@@ -1,22 +1,22 @@
-"""Merkle trees of partitions: two replicas compare a few hashes to find the keys in which they differ.
+"""Merkle trees for anti-entropy: two replicas compare a few hashes to find the keys in which they differ.
 
-A *leaf* is the sum modulo 2**64 of the fingerprints of the keys that fall into it; a key falls into the leaf
-that ``leaf_bits`` bits of its digest name. Equal sets give equal trees whatever the order, and a change is
-one subtraction and one addition. Not XOR: a key counted twice by mistake would vanish from an XOR, and anyone
-who may choose fingerprints solves 64 linear equations to make two sets look equal.
+Each key belongs to the *leaf* that ``leaf_bits`` bits of its digest select. A leaf's value is the sum modulo
+2**64 of its keys' fingerprints. The tree therefore does not depend on the order of writes, and an update is
+one subtraction and one addition. XOR would be weaker: a key counted twice by mistake would vanish from it,
+and anyone who can choose fingerprints could solve 64 linear equations to make two different sets look equal.
 
-Levels are counted from the root, which is level 0; leaves are level ``depth``. An inner node has 32 children
-(the root may have fewer) and is the first 16 bytes of BLAKE3 over its children, one after another: 16 bytes
-each, or 8 (little-endian) where the children are leaves. So a node is at most half a BLAKE3 chunk, and 1024
-leaves are compared in two round trips. Inner nodes are hashed when they are read, and only those above a leaf
-that changed since.
+The root is level 0, and the leaves are level ``depth``. An inner node has 32 children (the root may have
+fewer). Its value is the first 16 bytes of BLAKE3 over its concatenated children: 16 bytes each, or 8
+(little-endian) if they are leaves. A node's input is thus at most half a BLAKE3 chunk, and 1024 leaves are
+compared in two round trips. Inner nodes are hashed lazily when they are read, and only if a leaf below them
+has changed.
 
-Size: 8 bytes a leaf and half a byte for what lies above it. About one key a leaf is a good choice: a
-differing leaf then names a differing key. The default of 1024 leaves suits 1 M keys on 1024 partitions; 1 M
-keys in one tree want ``leaf_bits=20``.
+Size: 8 bytes per leaf, plus half a byte per leaf for the inner nodes. About one key per leaf is a good
+choice, because a differing leaf then identifies a differing key. The default of 1024 leaves suits 1 M keys on
+1024 partitions; 1 M keys in one tree need ``leaf_bits=20``.
 
-Node numbers travel in uint32 arrays, as raw little-endian bytes. Source: Dynamo 4.7; the additive leaves
-after Riak's Tictac trees.
+Node numbers are passed as uint32 arrays, in raw little-endian bytes. Source: Dynamo 4.7; the additive leaves
+follow Riak's Tictac trees.
 
 In the reference, a tree is a list of leaves, and each read hashes all inner nodes. A forest is a dict of such
 trees.
@@ -44,7 +44,7 @@ _UINT64_SPAN = 1 << 64
 
 
 class Tree:
-    """The tree of one set of (digest, fingerprint).
+    """The Merkle tree of one set of (digest, fingerprint) pairs.
 
     Args:
         leaf_bits: The tree has ``2**leaf_bits`` leaves; 1 to LEAF_BITS_MAX.
@@ -114,7 +114,7 @@ class Tree:
         A fingerprint is a uint64 that must hash both key and value, because the tree cannot tell equal ones
         apart. 0 means "no such key", so an insert has ``old`` 0 and a removal ``new`` 0.
 
-        The tree cannot tell whether ``old`` was there: it is the caller's promise, as a node knows the set it
+        The tree cannot verify ``old``. The caller must pass the fingerprint of the version set that it
         overwrites.
 
         Raises:
@@ -141,13 +141,17 @@ class Tree:
         if count < 0:
             raise ValueError("count")
         raw_digests = bytes(digests)
-        raw_news = bytes(news)
-        raw_olds = bytes(8 * count) if olds is None else bytes(olds)
-        if len(raw_digests) < 16 * count or len(raw_olds) < 8 * count or len(raw_news) < 8 * count:
+        raw_new_prints = bytes(news)
+        raw_old_prints = bytes(8 * count) if olds is None else bytes(olds)
+        if (
+            len(raw_digests) < 16 * count
+            or len(raw_old_prints) < 8 * count
+            or len(raw_new_prints) < 8 * count
+        ):
             raise ValueError("a buffer is too short")
         for i in range(count):
-            (old,) = struct.unpack_from("<Q", raw_olds, 8 * i)
-            (new,) = struct.unpack_from("<Q", raw_news, 8 * i)
+            (old,) = struct.unpack_from("<Q", raw_old_prints, 8 * i)
+            (new,) = struct.unpack_from("<Q", raw_new_prints, 8 * i)
             self.update(raw_digests[16 * i : 16 * i + 16], old, new)
 
     def clear(self) -> None:
@@ -162,8 +166,10 @@ class Tree:
         return self._nodes(0)[0]
 
     def level(self, level: int) -> bytes:
-        """All nodes of a level, one after another: HASH_BYTES each, LEAF_BYTES each at ``depth``. Raises as
-        ``width``."""
+        """The concatenated nodes of a level: HASH_BYTES each, or LEAF_BYTES each at ``depth``.
+
+        Raises ValueError as ``width`` does.
+        """
         return b"".join(self._nodes(level))
 
     def children(self, level: int, nodes: Buffer) -> bytes:
@@ -253,8 +259,8 @@ class Tree:
 class Forest:
     """The trees of all partitions of a node.
 
-    A partition's number is the first ``partition_bits`` bits of a digest, a leaf's the ``leaf_bits`` bits
-    after them. A partition takes no memory until a key of it counts.
+    The first ``partition_bits`` bits of a digest select the partition, and the next ``leaf_bits`` bits the
+    leaf. A partition's tree is allocated when its first key is added.
 
     Args:
         partition_bits: log2 of the number of partitions, 0 to 16.
