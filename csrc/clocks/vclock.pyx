@@ -1,8 +1,9 @@
-# Vector clocks as sorted C arrays; contract in sadik/kernels/reference/vclock.py. Merge and comparison are in clock_walk.pxd.
+# Native vector clocks, stored as sorted C arrays. They are documented in sadik/kernels/reference/vclock.py.
+# Merge and comparison are in clock_walk.pxd.
 #
-# The first 64 bits of an actor decide nearly every comparison, and equal names are mostly the same object, so a merge rarely
-# looks into a string. Pairs hold their names as counted pointers: strs are never part of a cycle, so the class needs
-# no garbage collection.
+# The first 64 bits of an actor decide nearly every comparison, and equal names are mostly the same object, so
+# a merge rarely reads a string. Pairs hold counted references to their names. A str is never part of a cycle,
+# so the class needs no garbage collection.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -24,7 +25,7 @@ from sadik.errors import CorruptRecord, InvalidRequest
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
-    # Only reads the UTF-8 form that a str has kept since `set_actor`, so it cannot fail.
+    # Only returns the UTF-8 form that the str has cached since `set_actor`, so it cannot fail.
     const char* kept_text "PyUnicode_AsUTF8AndSize"(PyObject* text, Py_ssize_t* size) noexcept nogil
     bint PyUnicode_CheckExact(object text)
     object PyUnicode_DecodeUTF8(const char* text, Py_ssize_t size, const char* errors)
@@ -89,16 +90,16 @@ cdef inline int by_actor(const uint8_t* left, const uint8_t* right) noexcept nog
 
 
 cdef inline int by_counter(const uint8_t* left, const uint8_t* right) noexcept nogil:
-    cdef uint64_t ours = (<const Pair*>left).counter, theirs = (<const Pair*>right).counter
-    return -1 if ours < theirs else ours > theirs
+    cdef uint64_t left_value = (<const Pair*>left).counter, right_value = (<const Pair*>right).counter
+    return -1 if left_value < right_value else left_value > right_value
 
 
 cdef inline int by_counter_and_time(const uint8_t* left, const uint8_t* right) noexcept nogil:
-    cdef int64_t ours = (<const Pair*>left).time_ms, theirs = (<const Pair*>right).time_ms
+    cdef int64_t left_value = (<const Pair*>left).time_ms, right_value = (<const Pair*>right).time_ms
     cdef int order = by_counter(left, right)
     if order:
         return order
-    return -1 if ours < theirs else ours > theirs
+    return -1 if left_value < right_value else left_value > right_value
 
 
 cdef int set_actor(Pair* pair, object actor) except -1:
@@ -194,7 +195,7 @@ cdef class VectorClock:
         return 0
 
     cdef inline void take(self, const Pair* pair) noexcept:
-        """Append a copy of a pair; the caller made room."""
+        """Append a copy of a pair. The caller must have allocated enough capacity."""
         Py_XINCREF(pair.name)
         self.pairs_at[self.count] = pair[0]
         self.count += 1
@@ -472,7 +473,7 @@ cdef VectorClock decode_from(const uint8_t* data, Py_ssize_t length):
     if length < HEADER_BYTES or data[0] != VERSION:
         raise CorruptRecord("not a vector clock: its header is not that of a clock of this format")
     memcpy(&count, data + 1, 4)
-    # A pair takes 19 bytes at least: a false count is found out before memory is taken for it.
+    # A pair takes at least 19 bytes, so a false count is rejected before memory is allocated for it.
     if count > (length - HEADER_BYTES) // (PAIR_HEAD_BYTES + 2):
         raise CorruptRecord("not a vector clock: it is shorter than it declares")
     clock = new_clock(count)

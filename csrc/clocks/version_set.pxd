@@ -1,6 +1,8 @@
-# The bytes of a version set: check once, then walk by fixed offsets. sadik/kernels/reference/versions.py documents every byte.
+# Inline accessors for encoded version sets. A set is validated once, and then read at fixed offsets.
+# sadik/kernels/reference/versions.py documents the encoding.
 #
-# Numbers are little-endian and unaligned; `load` and `store` through memcpy compile to one plain move.
+# A *head* is the fixed-width header of a value, and its *body* is its metadata and payload. Numbers are
+# little-endian and unaligned. `load` and `store` use memcpy, which compiles to a single move.
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
@@ -25,7 +27,7 @@ cdef extern from *:
     """
     const uint64_t EPHEMERAL_MARK
 
-# Faults that `open_checked` tells apart; the texts are in versions.pyx, in this order.
+# The results of `open_checked`. Their error texts are in versions.pyx, in this order.
 cdef enum:
     FAULT_NONE
     FAULT_HEADER
@@ -36,6 +38,7 @@ cdef enum:
     FAULT_VALUE_FIELD
 
 
+# Pointers into the sections of an encoded version set. It does not own the bytes.
 cdef struct Set:
     const uint8_t* base
     Py_ssize_t length
@@ -143,7 +146,7 @@ cdef inline void write_head(
 
 
 cdef inline void open_trusted(const uint8_t* data, Py_ssize_t length, Set* out) noexcept nogil:
-    """Lay a `Set` over bytes that are known to be valid (made here, or checked before)."""
+    """Point a `Set` at bytes that are known to be valid, without checking them."""
     out.base = data
     out.length = length
     out.entry_count = 0
@@ -157,7 +160,7 @@ cdef inline void open_trusted(const uint8_t* data, Py_ssize_t length, Set* out) 
 
 
 cdef inline int open_checked(const uint8_t* data, Py_ssize_t length, Set* out) noexcept nogil:
-    """Lay a `Set` over bytes from outside; FAULT_NONE, or the rule that they break. One pass over entries and heads."""
+    """Validate untrusted bytes in one pass, and point a `Set` at them. Returns FAULT_NONE or the fault."""
     cdef Py_ssize_t i, total, cursor = 0
     cdef uint64_t actor, stamp, last_actor = 0, last_stamp = 0
     cdef const uint8_t* at

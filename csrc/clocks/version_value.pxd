@@ -1,4 +1,4 @@
-# A value of a version set as Python sees it. Inline.
+# Inline conversions of a version set's values to Python objects.
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport Py_INCREF
@@ -13,13 +13,14 @@ cdef extern from *:
     """
     #define new_named(kind, count) (((PyTypeObject*)(kind))->tp_alloc((PyTypeObject*)(kind), (count)))
     """
-    # An empty named tuple. Its own constructor is Python code, and the plain tuple's copies the items.
+    # Allocates an empty named tuple. This avoids the class's constructor, which is Python code, and that of
+    # `tuple`, which copies the items.
     object new_named(object kind, Py_ssize_t count)
 
 
-cdef inline void put_field(object named, Py_ssize_t place, object field) noexcept:
+cdef inline void put_field(object named, Py_ssize_t index, object field) noexcept:
     Py_INCREF(field)
-    PyTuple_SET_ITEM(named, place, field)
+    PyTuple_SET_ITEM(named, index, field)
 
 
 cdef inline object make_value(object kind, const uint8_t* head, const uint8_t* body):

@@ -1,4 +1,7 @@
-# Walks over version sets: everything that reads entries and heads in order and builds nothing.
+# Inline algorithms on encoded version sets: finding the newest value, merging, expiry and fingerprints.
+#
+# They scan entries and heads in order, and allocate nothing. The caller provides any output buffer.
+# sadik/kernels/reference/versions.py explains the rules.
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -38,20 +41,23 @@ cdef inline bint has_types(const Set* source) noexcept nogil:
 cdef inline const uint8_t* newest_head(
     const Set* source, uint64_t floor, Py_ssize_t* body_start
 ) noexcept nogil:
-    """Head of the newest string above `floor` by (stamp, actor), or NULL; its body begins at `bodies + body_start`."""
+    """The head of the newest untyped value above `floor` by (timestamp, actor), or NULL.
+
+    Its body begins at `bodies + body_start`.
+    """
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t best = floor
     cdef const uint8_t* head = source.heads
-    cdef const uint8_t* found = NULL
+    cdef const uint8_t* winner = NULL
     for i in range(source.value_count):
-        # Actors ascend, so on equal stamps the later one is the greater.
+        # Values are sorted by actor, so of equal timestamps the later value wins.
         if stamp_of(head) > floor and stamp_of(head) >= best and not is_typed(head):
             best = stamp_of(head)
-            found = head
+            winner = head
             body_start[0] = offset
         offset += body_bytes(head)
         head += HEAD_BYTES
-    return found
+    return winner
 
 
 cdef inline int by_actor(const uint8_t* left, const uint8_t* right) noexcept nogil:
@@ -65,7 +71,7 @@ cdef inline int by_stamp(const uint8_t* left, const uint8_t* right) noexcept nog
 cdef inline Py_ssize_t unite(
     const uint8_t* left, Py_ssize_t left_count, const uint8_t* right, Py_ssize_t right_count, uint8_t* out
 ) noexcept nogil:
-    """Entries known to either side, the greater stamp of each; returns how many. `out=NULL` only counts."""
+    """Merge two arrays of entries into `out`, and return the count. `out=NULL` only counts."""
     cdef int relation
     return merge_clocks(left, left_count, right, right_count, ENTRY_BYTES, by_actor, by_stamp, out, &relation)
 
@@ -73,7 +79,7 @@ cdef inline Py_ssize_t unite(
 cdef inline uint64_t seen_by(
     const uint8_t* entries, Py_ssize_t count, Py_ssize_t* cursor, uint64_t actor
 ) noexcept nogil:
-    """The greatest known stamp of `actor`, or 0. Successive calls must name actors in ascending order."""
+    """The timestamp seen of `actor`, or 0. Successive calls must name actors in ascending order."""
     while cursor[0] < count and actor_of(entries + cursor[0] * ENTRY_BYTES) < actor:
         cursor[0] += 1
     if cursor[0] < count and actor_of(entries + cursor[0] * ENTRY_BYTES) == actor:
@@ -97,7 +103,7 @@ cdef inline Py_ssize_t mark_uncovered(
 cdef inline Py_ssize_t put_entries(
     uint8_t* out, const Set* source, uint64_t actor, uint64_t stamp
 ) noexcept nogil:
-    """The entries of `source` with `actor` raised to `stamp`; returns how many."""
+    """Copy the entries of `source`, setting that of `actor` to `stamp`. Returns the number written."""
     cdef Py_ssize_t before = 0, after
     while before < source.entry_count and actor_of(source.entries + before * ENTRY_BYTES) < actor:
         before += 1
@@ -159,7 +165,7 @@ cdef inline int64_t due_after(int64_t expires, const Set* met, int64_t now_ms) n
 
 
 cdef struct Walk:
-    # The size of a merge's result, and whether either side is that result already.
+    # The size of a merge's result, and whether each side's values differ from it.
     Py_ssize_t value_count
     Py_ssize_t body_total
     bint left_differs
@@ -167,14 +173,14 @@ cdef struct Walk:
 
 
 cdef inline bint is_below(Set* left, Set* right) noexcept nogil:
-    """True when `right` has heard of everything that `left` has."""
+    """Whether the vector clock of `right` descends from that of `left`."""
     return left.entry_count <= right.entry_count and not LEFT_MORE & compare_clocks(
         left.entries, left.entry_count, right.entries, right.entry_count, ENTRY_BYTES, by_actor, by_stamp
     )
 
 
 cdef inline void walk_values(Set* left, Set* right, Walk* walk, uint8_t* out_head, uint8_t* out_body) noexcept nogil:
-    """Visit both sides' values in order and keep those the merge keeps; `out_head=NULL` only counts."""
+    """Merge the values of both sides in dot order, and update `walk`. `out_head=NULL` only counts."""
     cdef Py_ssize_t i = 0, j = 0, left_cursor = 0, right_cursor = 0
     cdef const uint8_t* left_head = left.heads
     cdef const uint8_t* right_head = right.heads

@@ -1,10 +1,11 @@
-# Version sets on their encoded bytes; contract and byte layout in sadik/kernels/reference/versions.py.
+# Native version sets, which work directly on the encoded bytes. The functions and the encoding are documented
+# in sadik/kernels/reference/versions.py.
 #
-# Every operation counts first and writes once: results are made at their exact size, and an operation that changes
-# nothing gives back the bytes it got.
+# Every operation first computes the size of its result, and then writes it once. An operation that changes
+# nothing returns the bytes object that it was given.
 #
-# Over 600 lines: the contract has many functions, and each checks its own buffers and arguments. The shared logic is in
-# version_set.pxd (bytes) and version_walk.pxd (walks).
+# This file is over 600 lines, because the interface has many functions, and each checks its own buffers and
+# arguments. The shared logic is in version_set.pxd (encoding) and version_walk.pxd (algorithms).
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -111,10 +112,10 @@ cdef int64_t as_time(object number, str name) except? 0:
 
 
 cdef int as_byte(object number, int largest, str name) except -1:
-    cdef object exact = PyNumber_Index(number)
-    if not 0 <= exact <= largest:
+    cdef object value = PyNumber_Index(number)
+    if not 0 <= value <= largest:
         raise InvalidRequest(f"{name} must be 0 to {largest}")
-    return exact
+    return value
 
 
 cdef object same_bytes(object data, const Py_buffer* view):
@@ -168,7 +169,7 @@ cdef uint8_t* entries_from(object covers, Py_ssize_t* count) except NULL:
 cdef bytes assemble(
     const uint8_t* entries, Py_ssize_t entry_count, Set* source, const uint8_t* keep, NewValue* new
 ):
-    """A set of these entries, the values of `source` marked in `keep`, and `new` unless it is NULL."""
+    """Encode a set of these entries, the values of `source` marked in `keep`, and `new` unless NULL."""
     cdef Py_ssize_t i, kept = 0, total = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
@@ -196,7 +197,7 @@ cdef bytes assemble(
     out_head += entry_count * ENTRY_BYTES
     out_body = out_head + kept * HEAD_BYTES
     for i in range(source.value_count + 1):
-        # The new stamp is greater than all, so its place is behind the last value of its actor.
+        # The new timestamp is the greatest, so the new value goes after the last one of its actor.
         if pending and (i == source.value_count or actor_of(head) > new.actor):
             pending = False
             write_head(
@@ -345,7 +346,7 @@ def siblings(data, floor, now_ms):
     cdef Py_ssize_t i
     cdef const uint8_t* head
     cdef const uint8_t* body
-    cdef list found = []
+    cdef list live = []
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
@@ -353,14 +354,14 @@ def siblings(data, floor, now_ms):
         body = source.bodies
         for i in range(source.value_count):
             if stamp_of(head) > above and is_live(head, now) and not is_typed(head):
-                found.append(value_at(head, body))
+                live.append(value_at(head, body))
             body += body_bytes(head)
             head += HEAD_BYTES
     finally:
         PyBuffer_Release(&view)
-    if len(found) > 1:
-        found.sort(key=lambda value: (value.stamp, value.actor), reverse=True)
-    return found
+    if len(live) > 1:
+        live.sort(key=lambda value: (value.stamp, value.actor), reverse=True)
+    return live
 
 
 def newest(data, floor, now_ms):
@@ -471,8 +472,9 @@ cpdef uint64_t fingerprint(digest, data) except? 0:
 
 def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, bytes sets not None, bytes key not None,
                     uint64_t bottom):
-    cdef bytes places = bytes(digests), name_sizes = bytes(name_lengths), set_sizes = bytes(set_lengths)
-    cdef Py_ssize_t i, name_at = 0, set_at = 0, count = len(places) // 16
+    cdef bytes packed_digests = bytes(digests), name_sizes = bytes(name_lengths)
+    cdef bytes set_sizes = bytes(set_lengths)
+    cdef Py_ssize_t i, name_at = 0, set_at = 0, count = len(packed_digests) // 16
     cdef uint32_t name_bytes, set_bytes
     cdef const uint8_t* digest
     cdef Set source
@@ -490,7 +492,7 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
             if open_checked(<const uint8_t*>PyBytes_AS_STRING(sets) + set_at, set_bytes, &source) != FAULT_NONE:
                 raise CorruptRecord(f"number {i} is not a version set")
             if greatest_stamp(source.entries, source.entry_count) <= bottom:
-                digest = <const uint8_t*>PyBytes_AS_STRING(places) + 16 * i
+                digest = <const uint8_t*>PyBytes_AS_STRING(packed_digests) + 16 * i
                 store64(<uint8_t*>PyByteArray_AS_STRING(prints) + 8 * len(found), fingerprint_of(digest, &source))
                 found.append(PyBytes_FromStringAndSize(<const char*>digest, 16))
         name_at += name_bytes
@@ -499,33 +501,33 @@ def hidden_elements(digests, name_lengths, set_lengths, bytes names not None, by
 
 
 def fingerprints(Py_ssize_t count, digests, data, offsets):
-    cdef Py_buffer names, sets, places
+    cdef Py_buffer names, sets, offsets_view
     cdef const int64_t* at
     cdef Py_ssize_t i
     cdef Set source
-    cdef bytearray found
+    cdef bytearray prints
     if count < 0:
         raise ValueError("count must not be negative")
     acquire(digests, &names, 16 * count, "digests")
     try:
         acquire(data, &sets, 0, "data")
         try:
-            acquire(offsets, &places, 8 * (count + 1), "offsets")
+            acquire(offsets, &offsets_view, 8 * (count + 1), "offsets")
             try:
-                at = <const int64_t*>places.buf
-                found = PyByteArray_FromStringAndSize(NULL, 8 * count)
+                at = <const int64_t*>offsets_view.buf
+                prints = PyByteArray_FromStringAndSize(NULL, 8 * count)
                 for i in range(count):
                     if at[i] < 0 or at[i + 1] < at[i] or at[i + 1] > sets.len:
                         raise ValueError("offsets must ascend and lie within data")
                     if open_checked(<const uint8_t*>sets.buf + at[i], at[i + 1] - at[i], &source) != FAULT_NONE:
                         raise CorruptRecord(f"number {i} is not a version set")
                     store64(
-                        <uint8_t*>PyByteArray_AS_STRING(found) + 8 * i,
+                        <uint8_t*>PyByteArray_AS_STRING(prints) + 8 * i,
                         fingerprint_of(<const uint8_t*>names.buf + 16 * i, &source),
                     )
-                return found
+                return prints
             finally:
-                PyBuffer_Release(&places)
+                PyBuffer_Release(&offsets_view)
         finally:
             PyBuffer_Release(&sets)
     finally:
@@ -539,7 +541,7 @@ def event(
 ):
     cdef NewValue new
     cdef Py_buffer view
-    cdef int held = 0
+    cdef int acquired = 0
     new.actor = as_uint64(actor, "actor")
     new.stamp = as_uint64(stamp, "stamp")
     new.expires_at_ms = as_time(expires_at_ms, "expires_at_ms")
@@ -547,18 +549,18 @@ def event(
     new.kind = as_byte(kind, 255, "kind")
     try:
         acquire(current, &view, 0, "current")
-        held = 1
+        acquired = 1
         acquire(metadata, &new.metadata, 0, "metadata")
-        held = 2
+        acquired = 2
         acquire(payload, &new.payload, 0, "payload")
-        held = 3
+        acquired = 3
         return event_on(&view, covers, &new)
     finally:
-        if held > 2:
+        if acquired > 2:
             PyBuffer_Release(&new.payload)
-        if held > 1:
+        if acquired > 1:
             PyBuffer_Release(&new.metadata)
-        if held > 0:
+        if acquired > 0:
             PyBuffer_Release(&view)
 
 
@@ -584,7 +586,7 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
     """
     cdef uint64_t newest[LIMIT_ENTRIES]
     cdef uint64_t actor, stamp
-    cdef Py_ssize_t i, at, room = LIMIT_ENTRIES, filled = 0, ties = 0, cursor = 0, left = 0
+    cdef Py_ssize_t i, at, free_slots = LIMIT_ENTRIES, filled = 0, ties = 0, cursor = 0, left = 0
     cdef uint8_t* valued = <uint8_t*>PyMem_Malloc(count)
     if valued == NULL:
         raise MemoryError
@@ -595,14 +597,14 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
             if actor_of(source.heads + cursor * HEAD_BYTES) == actor:
                 valued[i] = True
             cursor += 1
-        room -= valued[i]
-    room = max(room, 0)
-    # The stamps of the `room` newest others, greatest first.
+        free_slots -= valued[i]
+    free_slots = max(free_slots, 0)
+    # Collect the timestamps of the `free_slots` newest entries without values, greatest first.
     for i in range(count):
         stamp = stamp_of(entries + i * ENTRY_BYTES)
-        if valued[i] or room == 0 or (filled == room and stamp <= newest[room - 1]):
+        if valued[i] or free_slots == 0 or (filled == free_slots and stamp <= newest[free_slots - 1]):
             continue
-        at = min(filled, room - 1)
+        at = min(filled, free_slots - 1)
         filled = at + 1
         while at and newest[at - 1] < stamp:
             newest[at] = newest[at - 1]
@@ -624,7 +626,7 @@ cdef Py_ssize_t drop_oldest(uint8_t* entries, Py_ssize_t count, Set* source, uin
 
 cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
     cdef Set source
-    cdef Py_ssize_t cover_count = 0, entry_count, kept = 0, room
+    cdef Py_ssize_t cover_count = 0, entry_count, kept = 0, entries_bytes
     cdef uint8_t on_stack[STACK_BYTES]
     cdef uint8_t* packed = NULL
     cdef uint8_t* united = on_stack
@@ -643,12 +645,12 @@ cdef bytes event_on(const Py_buffer* view, object covers, NewValue* new):
             or new.stamp <= greatest_stamp(packed, cover_count)
         ):
             raise InvalidRequest("the stamp of an event must be greater than every stamp it knows")
-        room = (source.entry_count + cover_count + 1) * ENTRY_BYTES
-        if 2 * room + source.value_count > STACK_BYTES:
-            united = <uint8_t*>PyMem_Malloc(2 * room + source.value_count)
+        entries_bytes = (source.entry_count + cover_count + 1) * ENTRY_BYTES
+        if 2 * entries_bytes + source.value_count > STACK_BYTES:
+            united = <uint8_t*>PyMem_Malloc(2 * entries_bytes + source.value_count)
             if united == NULL:
                 raise MemoryError
-        entries, keep = united + room, united + 2 * room
+        entries, keep = united + entries_bytes, united + 2 * entries_bytes
         memset(keep, 0, source.value_count)
         if covers is not None:
             kept = mark_uncovered(&source, packed, cover_count, keep)
@@ -729,7 +731,7 @@ cdef bytes pruned(object data, object horizon, bint keep_tombstones):
     acquire(data, &view, 0, "data")
     try:
         open_set(&view, &source)
-        # The age of the whole set counts, because an old entry may have lost its value to the newest write.
+        # The whole set must be old, because an old entry may have lost its value to the newest write.
         is_past = greatest_stamp(source.entries, source.entry_count) < oldest
         if keep_tombstones and not is_past:
             return same_bytes(data, &view)
@@ -774,7 +776,7 @@ cpdef bytes forget(data, horizon):
 # ---- merge ---------------------------------------------------------------------------------------------------------
 
 cdef bytes join(Set* left, Set* right, Walk* walk):
-    """The merged set as new bytes, after a counting walk has filled `walk`."""
+    """Encode the merged set. `walk` must hold the result of a counting pass of `walk_values`."""
     cdef Py_ssize_t entry_count = unite(left.entries, left.entry_count, right.entries, right.entry_count, NULL)
     cdef Walk again
     cdef bytes result
@@ -803,7 +805,7 @@ def merge(left, right):
         acquire(right, &right_view, 0, "right")
         try:
             open_set(&left_view, &left_set)
-            # Equal replicas are the most frequent case of all: one comparison of memory.
+            # Identical replicas are by far the most common case, and need only a memcmp.
             if left_view.len == right_view.len and memcmp(left_view.buf, right_view.buf, left_view.len) == 0:
                 return same_bytes(left, &left_view)
             open_set(&right_view, &right_set)

@@ -1,4 +1,5 @@
-# Frames between nodes: messages joined to frames, and cut out of streams. The contract is sadik/kernels/reference/frames.py.
+# Native internode framing: coalesces messages into frames, and parses them from byte streams. It is
+# documented in sadik/kernels/reference/frames.py.
 #
 # A complete frame is parsed in place. An incomplete one is collected in two parts. `lead` takes the frame's header and
 # the head of its first message. A growing bytes object takes the rest, and becomes the payload if the frame has one
@@ -225,7 +226,7 @@ cdef class Reader:
     cdef readonly object payload_bytes_max
     cdef public Traffic traffic
     cdef uint64_t limit, greeting_limit
-    cdef Py_ssize_t greetings      # so many more frames are limited to `greeting_limit`
+    cdef Py_ssize_t greetings      # how many more frames are limited to `greeting_limit`
     cdef uint8_t lead[LEAD]
     cdef Py_ssize_t lead_filled
     cdef PyObject* rest            # the bytes of an incomplete frame after `lead`; its size is its capacity
@@ -310,11 +311,11 @@ cdef class Reader:
 
     cdef int grow(self, Py_ssize_t need) except -1:
         """Make room for `need` bytes. The buffer doubles, up to the length of the frame."""
-        cdef Py_ssize_t room = Py_SIZE_of(self.rest)
-        if need > room:
-            room = min(max(need, 2 * room, GROWTH_MIN), self.length)
+        cdef Py_ssize_t capacity = Py_SIZE_of(self.rest)
+        if need > capacity:
+            capacity = min(max(need, 2 * capacity, GROWTH_MIN), self.length)
             # A failed resize frees the bytes, and sets the pointer to NULL.
-            _PyBytes_Resize(&self.rest, room)
+            _PyBytes_Resize(&self.rest, capacity)
         return 0
 
     cdef int close(self, list messages) except -1:
@@ -374,13 +375,13 @@ cdef object message(const uint8_t* head, bytes payload):
     memcpy(&request, head + 1, 8)
     if head[0] == 0:
         raise ProtocolError("a message of kind 0")
-    cdef Frame made = Frame.__new__(Frame)
-    made.kind, made.request, made.payload = head[0], request, payload
-    return made
+    cdef Frame frame = Frame.__new__(Frame)
+    frame.kind, frame.request, frame.payload = head[0], request, payload
+    return frame
 
 
 cdef int cut(const uint8_t* data, Py_ssize_t size, list messages) except -1:
-    """Append the messages that `size` bytes of a frame consist of."""
+    """Parse `size` bytes of a frame into messages, and append them."""
     cdef uint32_t length
     while size:
         if size < HEAD:
@@ -410,14 +411,14 @@ cdef class Inbox:
 
     cpdef put(self, node, int lane, list messages):
         cdef bint has_request = False
-        cdef Frame item
-        for item in messages:
-            require(item, "a message")
-            has_request |= item.kind < REPLY
-            if self.is_gathered[item.kind]:
-                self.add_to_batch(item.kind, (node, item))
+        cdef Frame frame
+        for frame in messages:
+            require(frame, "a message")
+            has_request |= frame.kind < REPLY
+            if self.is_gathered[frame.kind]:
+                self.add_to_batch(frame.kind, (node, frame))
             else:
-                self.others.append((node, lane, item))
+                self.others.append((node, lane, frame))
         self.request_reads += has_request
         if not self.awake:
             self.awake = True

@@ -1,7 +1,8 @@
-# Payloads of the data path's messages: operations, version sets, reads and their answers, packed. Contract and bytes in
-# sadik/kernels/reference/packets.py.
+# Native encoders and decoders of replication messages: forwarded operations, version sets, reads and their
+# replies. The functions and the wire format are documented in sadik/kernels/reference/packets.py.
 #
-# A packet is checked whole before anything of it is used: lengths add up, and each name is that of an address.
+# A packet is validated completely before any of it is used: its lengths must add up, and each name must be
+# well-formed.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_GET_SIZE, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -218,7 +219,8 @@ cpdef bytes encode_reads(Batch batch, index):
     store32(out + 4, 0)
     out = chosen.put_digests(out + READS_HEADER)
     if batch.writes:
-        # An operation behind a write takes the fingerprint that the first write on its address has found.
+        # The fingerprint must be that from before the batch, so an operation that follows a write takes the
+        # one that the first write to its address found.
         prints = PyBytes_FromStringAndSize(NULL, 8 * batch.count)
         stored = <uint64_t*>PyBytes_AS_STRING(prints)
         for i in range(batch.count):
@@ -309,7 +311,10 @@ cdef const uint8_t* advance(Cursor* cursor, Py_ssize_t length) except NULL:
 
 
 cdef Py_ssize_t open_packets(list packets, Py_ssize_t header, Py_ssize_t least) except -1:
-    """Count the operations of all packets. Each needs `least` bytes, so a false count allocates nothing."""
+    """Count the operations of all packets.
+
+    Each needs at least `least` bytes, so a false count is rejected before anything is allocated.
+    """
     cdef Py_ssize_t count = 0, part
     cdef bytes packet
     if not packets:
@@ -330,7 +335,11 @@ cdef int place_slices(
     Cursor* cursor, const uint8_t* lengths, Py_ssize_t count, Py_ssize_t base, Py_ssize_t position, const uint8_t* start,
     Batch batch, bint names
 ) except -1:
-    """Offsets of the next `count` names or payloads of a packet, which begins at `position` of all packets together."""
+    """Record the starts and lengths of a packet's next `count` names or payloads in the batch.
+
+    The packet begins at `start` in memory, and at offset `position` of the batch's data. `base` is the index
+    of its first operation.
+    """
     cdef bytearray starts = batch.name_starts if names else batch.payload_starts
     cdef bytearray sizes = batch.name_lengths if names else batch.payload_lengths
     cdef int64_t* out_starts = <int64_t*>PyByteArray_AS_STRING(starts) + base
@@ -402,7 +411,7 @@ cpdef tuple decode_operations(list packets):
     cdef bytes packet
     cdef Cursor cursor
     cdef list stops = [], timeouts = [], layouts = []
-    cdef bint known
+    cdef bint is_valid
     for packet in packets:
         start = <const uint8_t*>PyBytes_AS_STRING(packet)
         part = load32(start)
@@ -421,11 +430,13 @@ cpdef tuple decode_operations(list packets):
             raise ProtocolError("a packet is longer than it declares")
         for i in range(part):
             if takes_ttl(kinds[i]):
-                known = -1 <= times[base + i] <= TTL_MS_LIMIT
+                is_valid = -1 <= times[base + i] <= TTL_MS_LIMIT
             else:
-                known = kinds[i] in (GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, SCORE_KIND, CONTEXT_GET_KIND) and times[base + i] == -1
-            known = known and (has_text(kinds[i]) or payloads[base + i] == payload_of(kinds[i]))
-            if not known:
+                is_valid = kinds[i] in (
+                    GET_KIND, LOOK_KIND, DELETE_KIND, KEY_KIND, SCORE_KIND, CONTEXT_GET_KIND
+                ) and times[base + i] == -1
+            is_valid = is_valid and (has_text(kinds[i]) or payloads[base + i] == payload_of(kinds[i]))
+            if not is_valid:
                 raise ProtocolError("a packet holds an operation that there is not")
             batch.writes += kinds[i] & WRITE_BITS != 0
         base += part
@@ -515,7 +526,7 @@ cpdef take_answers(Batch batch, index, bytes packet, wanted=None):
 def decode_differences(bytes packet not None, Py_ssize_t count):
     cdef const uint8_t* status = <const uint8_t*>PyBytes_AS_STRING(packet)
     cdef Py_ssize_t i, length, at = 5 * count
-    cdef list found = []
+    cdef list differences = []
     if count < 0 or len(packet) < 5 * count:
         raise ProtocolError("an answer to reads is too short")
     for i in range(count):
@@ -523,8 +534,8 @@ def decode_differences(bytes packet not None, Py_ssize_t count):
         if status[i] > 2 or length > len(packet) - at:
             raise ProtocolError("an answer to reads does not fit its lengths")
         if status[i]:
-            found.append((i, status[i], PyBytes_FromStringAndSize(<const char*>status + at, length)))
+            differences.append((i, status[i], PyBytes_FromStringAndSize(<const char*>status + at, length)))
         at += length
     if at != len(packet):
         raise ProtocolError("an answer to reads does not fit its lengths")
-    return found
+    return differences

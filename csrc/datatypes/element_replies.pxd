@@ -1,4 +1,4 @@
-# Redis replies of the elements of a collection. Inline, for collection_index.pyx.
+# Inline encoders of the Redis replies that list a collection's elements, for collection_index.pyx.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.string cimport memcpy
@@ -29,35 +29,35 @@ cdef inline unsigned char* put_element(unsigned char* out, const Element* one, i
 
 
 cdef inline bytes reply_of(Element** elements, Py_ssize_t count, int part, unsigned char marker):
-    """An array, set or map of names, values or both."""
+    """Encode an array, set or map of the elements' names, values or both."""
     cdef Py_ssize_t i, items = count << (part == WITH_NAMES | WITH_VALUES and marker != c'%')
     cdef Py_ssize_t size = number_reply(marker, items, NULL)
-    cdef bytes made
+    cdef bytes reply
     cdef unsigned char* out
     for i in range(count):
         if part & WITH_NAMES:
             size += bulk_reply(NULL, elements[i].name_length, NULL)
         if part & WITH_VALUES:
             size += bulk_reply(NULL, elements[i].value_length, NULL)
-    made = PyBytes_FromStringAndSize(NULL, size)
-    out = <unsigned char*>PyBytes_AS_STRING(made)
+    reply = PyBytes_FromStringAndSize(NULL, size)
+    out = <unsigned char*>PyBytes_AS_STRING(reply)
     out += number_reply(marker, items, out)
     for i in range(count):
         out = put_element(out, elements[i], part)
-    return made
+    return reply
 
 
 cdef inline bytes ranking_reply(Element** elements, Py_ssize_t count, bint reverse, bint scores, int protocol):
-    """Names of a sorted set in the order of `elements`, or the other way round; pairs with `scores`."""
+    """Encode the members of a sorted set in the order of `elements` or reversed, maybe with scores."""
     cdef Py_ssize_t i, size = FRAME
-    cdef bytes made
+    cdef bytes reply
     cdef unsigned char* out
     cdef unsigned char text[SCORE_MAX]
     cdef const Element* one
     for i in range(count):
         size += 2 * FRAME + SCORE_MAX + elements[i].name_length
-    made = PyBytes_FromStringAndSize(NULL, size)
-    out = <unsigned char*>PyBytes_AS_STRING(made)
+    reply = PyBytes_FromStringAndSize(NULL, size)
+    out = <unsigned char*>PyBytes_AS_STRING(reply)
     out += number_reply(c'*', count << (scores and protocol == 2), out)
     for i in range(count):
         one = elements[count - 1 - i if reverse else i]
@@ -73,4 +73,4 @@ cdef inline bytes ranking_reply(Element** elements, Py_ssize_t count, bint rever
             out += 2
         elif scores:
             out = put_bulk(out, text, put_score(text, one.score))
-    return made[: out - <unsigned char*>PyBytes_AS_STRING(made)]
+    return reply[: out - <unsigned char*>PyBytes_AS_STRING(reply)]

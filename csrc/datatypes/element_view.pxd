@@ -1,4 +1,5 @@
-# The visible value of an element, with its stamps and its fingerprint. Inline, for collection_index.pyx.
+# Computes the visible value of an element, with its timestamps and fingerprint. These functions are inline,
+# for collection_index.pyx.
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint64_t
 
@@ -24,15 +25,16 @@ cdef extern from *:
     uint64_t step(uint64_t state) nogil
     uint16_t checksum_of(const char* value, size_t length) nogil
 
+# The visible state of an element.
 cdef struct Shown:
     View view
-    uint64_t newest     # a floor at or above it hides the element
-    uint64_t oldest     # a floor below it changes nothing
+    uint64_t newest     # a clear at or above this timestamp hides the element
+    uint64_t oldest     # a clear below this timestamp changes nothing
     uint64_t print      # fingerprint
 
 
 cdef inline bint look_at(const Set* source, uint64_t low, uint64_t floor, int64_t now_ms, Shown* out) noexcept nogil:
-    """Read an element's version set above a floor; False if no value is visible."""
+    """Read an element's version set above the clear timestamp `floor`. False if nothing is visible."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t since
     cdef const uint8_t* head = source.heads
@@ -43,7 +45,7 @@ cdef inline bint look_at(const Set* source, uint64_t low, uint64_t floor, int64_
     out.print = low
     for i in range(source.value_count):
         if not flags_of(head) & FLAG_TOMBSTONE:
-            # Tombstones are left out, because replicas forget them at different times.
+            # Tombstones are left out of the fingerprint, because replicas purge them at different times.
             out.print = mix(step(out.print ^ actor_of(head)))
             out.print = mix(step(out.print ^ stamp_of(head)))
             since = since_of(head, source.bodies + offset) if is_total(head) else 0

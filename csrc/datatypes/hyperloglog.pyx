@@ -1,6 +1,7 @@
-# HyperLogLogs as Redis stores them. Contract in sadik/kernels/reference/hyperloglog.py.
+# Native HyperLogLogs in Redis' encoding, documented in sadik/kernels/reference/hyperloglog.py.
 #
-# All functions work on one byte for each register. The dense and the sparse encoding are converted from and to that.
+# All functions work on an array of one byte per register, to and from which the dense and sparse encodings
+# are converted.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -42,20 +43,20 @@ cdef extern from *:
 @cython.overflowcheck(False)
 cdef uint64_t murmur(const uint8_t* text, Py_ssize_t length) noexcept nogil:
     """MurmurHash64A."""
-    cdef uint64_t found = SEED ^ (<uint64_t>length * murmur_factor), word
+    cdef uint64_t state = SEED ^ (<uint64_t>length * murmur_factor), word
     cdef Py_ssize_t i
     while length >= 8:
         word = load64(text) * murmur_factor
-        found = (found ^ (word ^ word >> 47) * murmur_factor) * murmur_factor
+        state = (state ^ (word ^ word >> 47) * murmur_factor) * murmur_factor
         text += 8
         length -= 8
     if length:
         word = 0
         for i in range(length):
             word |= <uint64_t>text[i] << (8 * i)
-        found = (found ^ word) * murmur_factor
-    found = (found ^ found >> 47) * murmur_factor
-    return found ^ found >> 47
+        state = (state ^ word) * murmur_factor
+    state = (state ^ state >> 47) * murmur_factor
+    return state ^ state >> 47
 
 
 cdef bint is_form(const uint8_t* data, Py_ssize_t length) noexcept nogil:
@@ -65,12 +66,12 @@ cdef bint is_form(const uint8_t* data, Py_ssize_t length) noexcept nogil:
     )
 
 
-cdef inline uint8_t greater(uint8_t one, uint8_t other) noexcept nogil:
-    return one if one > other else other
+cdef inline uint8_t greater(uint8_t left, uint8_t right) noexcept nogil:
+    return left if left > right else right
 
 
 cdef bint take(uint8_t* registers, const uint8_t* data, Py_ssize_t length) noexcept nogil:
-    """Raise registers to those of a stored HyperLogLog; False where it cannot be read."""
+    """Merge an encoded HyperLogLog into `registers`. Returns False if it is malformed."""
     cdef Py_ssize_t i, at = 0, run
     cdef uint8_t rank
     if not is_form(data, length):
@@ -110,7 +111,7 @@ cdef bint take(uint8_t* registers, const uint8_t* data, Py_ssize_t length) noexc
 
 
 cdef inline Py_ssize_t after_zeros(const uint8_t* registers, Py_ssize_t at) noexcept nogil:
-    """The first register from `at` on that is not zero, or REGISTERS. Most are zeros, so they are passed many at a time."""
+    """The first nonzero register from `at` on, or REGISTERS. Most are zero, so it skips whole words."""
     cdef uint64_t some = 0
     cdef int i
     if at + 8 <= REGISTERS and load64(registers + at):
@@ -159,8 +160,8 @@ cdef Py_ssize_t put_runs(uint8_t* out, const uint8_t* registers) noexcept nogil:
 cdef bytes stored(const uint8_t* registers):
     cdef uint8_t runs[SPARSE_BYTES_MAX]
     cdef Py_ssize_t i, length = put_runs(runs, registers)
-    cdef bytes made = PyBytes_FromStringAndSize(NULL, HEADER + length if length else DENSE_BYTES)
-    cdef uint8_t* out = <uint8_t*>PyBytes_AS_STRING(made)
+    cdef bytes encoded = PyBytes_FromStringAndSize(NULL, HEADER + length if length else DENSE_BYTES)
+    cdef uint8_t* out = <uint8_t*>PyBytes_AS_STRING(encoded)
     memset(out, 0, HEADER)
     memcpy(out, b"HYLL", 4)
     out[4] = SPARSE if length else DENSE
@@ -169,13 +170,13 @@ cdef bytes stored(const uint8_t* registers):
     out += HEADER
     if length:
         memcpy(out, runs, length)
-        return made
+        return encoded
     for i in range(0, REGISTERS, 4):
         out[0] = <uint8_t>(registers[i] | registers[i + 1] << 6)
         out[1] = <uint8_t>(registers[i + 1] >> 2 | registers[i + 2] << 4)
         out[2] = <uint8_t>(registers[i + 2] >> 4 | registers[i + 3] << 2)
         out += 3
-    return made
+    return encoded
 
 
 cdef int take_all(uint8_t* registers, payloads) except -1:
@@ -193,11 +194,11 @@ cdef int take_all(uint8_t* registers, payloads) except -1:
 
 def is_hyperloglog(payload):
     cdef Py_buffer view
-    cdef bint found
+    cdef bint is_valid
     acquire(payload, &view, 0, "payload")
-    found = is_form(<const uint8_t*>view.buf, view.len)
+    is_valid = is_form(<const uint8_t*>view.buf, view.len)
     PyBuffer_Release(&view)
-    return found
+    return is_valid
 
 
 def union(payloads, items=()):
@@ -210,7 +211,7 @@ def union(payloads, items=()):
     for item in items:
         text = item
         number = murmur(<const uint8_t*>PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-        # The marker ends the count of zeros where all other bits are 0.
+        # The sentinel bit limits the count of trailing zeros if all other bits are 0.
         rank = <uint8_t>(__builtin_ctzll(number >> INDEX_BITS | <uint64_t>1 << (RANK_MAX - 1)) + 1)
         if registers[number % REGISTERS] < rank:
             registers[number % REGISTERS] = rank
@@ -219,7 +220,7 @@ def union(payloads, items=()):
 
 
 cdef double sigma(double share) noexcept nogil:
-    """Term of the estimate for registers of rank 0, from their share of all."""
+    """The estimator's correction term for the registers that are 0, given their fraction."""
     cdef double weight = 1, total = share, before = -1
     if share == 1:
         return INFINITY
@@ -232,7 +233,7 @@ cdef double sigma(double share) noexcept nogil:
 
 
 cdef double tau(double share) noexcept nogil:
-    """Term of the estimate for registers of the greatest rank, from the share of all others."""
+    """The estimator's correction term for saturated registers, given the fraction of the others."""
     cdef double weight = 1, total = 1 - share, before = -1
     if share == 0 or share == 1:
         return 0

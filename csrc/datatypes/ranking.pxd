@@ -1,7 +1,9 @@
-# The elements of a collection, and the order of a sorted set: by score, then by name. Inline, for collection_index.pyx.
+# The element struct of collections, and the ranking that orders elements by score and then by name. These
+# functions are inline, for collection_index.pyx.
 #
-# The order is a list of blocks of at most BLOCK_MAX elements. A rank is the sum of the blocks before it, which are counted in one
-# array: 100,000 elements have some 800 blocks, summed in 0.1 us. Whatever changes the order moves at most one block.
+# The ranking (`Order`) is a list of sorted blocks of at most BLOCK_MAX elements. An element's rank is its
+# index plus the sizes of the blocks before it, which are kept in one array: 100,000 elements have about 800
+# blocks, summed in 0.1 us. An insertion or removal moves the items of at most one block.
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
@@ -23,18 +25,18 @@ cdef enum:
 cdef struct Element:
     uint64_t low            # second half of the digest as a big-endian number
     uint64_t print          # fingerprint
-    uint64_t newest         # at or above this stamp a floor hides the element
-    uint64_t oldest         # below this stamp a floor changes nothing
+    uint64_t newest         # a clear at or above this timestamp hides the element
+    uint64_t oldest         # a clear below this timestamp changes nothing
     double score            # in a hash: the expiry, or 0 for none
     Element* next           # the next element in the bucket's chain, with a greater `low`
     uint32_t slot           # index in the array of all elements
     uint32_t name_length
     uint32_t value_length   # the name follows the struct, and then the value
-    uint16_t checksum       # of a value on disk, so that a search reads few of them
+    uint16_t checksum       # of a value on disk, so that a search by value reads few of them
     uint8_t flags
 
 cdef struct Item:
-    double score            # a search looks at elements only where scores are equal
+    double score            # copied here, so that a search reads elements only on equal scores
     Element* one
 
 cdef struct Order:
@@ -82,7 +84,8 @@ cdef inline void sort_names(Element** elements, Py_ssize_t count, bint numeric) 
                 high = middle
             else:
                 low = middle + 1
-            # A removal leaves the greatest element in the middle, and each later one passes only that.
+            # A removal moves the greatest element into the middle. Each later element must pass only that
+            # one, so try its neighbour before bisecting.
             middle = i - 2 if middle == i - 1 else (low + high) >> 1
         memmove(elements + low + 1, elements + low, (i - low) * sizeof(Element*))
         elements[low] = moved
@@ -100,11 +103,13 @@ cdef inline Py_ssize_t element_bytes(const Element* one) noexcept nogil:
 cdef inline int compare_with(
     const Order* order, const Element* one, const char* name, Py_ssize_t length, const Element* sought
 ) noexcept nogil:
-    cdef int found
+    cdef int result
     if not one.flags & NAME_ON_DISK and sought == NULL:
         return compare_names(name_of(one), one.name_length, name, length)
-    found = memcmp(name_of(one), name, min(name_bytes(one), length))
-    return found if found or one == sought else order.compare_on_disk(order.owner, one, name, length, sought)
+    result = memcmp(name_of(one), name, min(name_bytes(one), length))
+    return (
+        result if result or one == sought else order.compare_on_disk(order.owner, one, name, length, sought)
+    )
 
 
 cdef inline void place_of(
@@ -117,7 +122,7 @@ cdef inline void place_of(
     """
     cdef Py_ssize_t low = 0, high = order.count, middle
     cdef const Item* items
-    # The first block whose last element is not before it.
+    # Find the first block whose last element is not before (score, name).
     while low < high:
         middle = (low + high) >> 1
         if order.tops[middle] < score or (order.tops[middle] == score and compare_with(
@@ -150,7 +155,10 @@ cdef inline void place_for(const Order* order, const Element* one, Py_ssize_t* b
 
 
 cdef inline Py_ssize_t find_place(const Order* order, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept nogil:
-    """Find an element that is in the order, even if the disk has lost some names. Returns the steps of that walk."""
+    """Locate an element that is in the order, even if some names can no longer be read from disk.
+
+    If the binary search misses it, a linear walk follows. Returns the number of steps of that walk.
+    """
     cdef Py_ssize_t steps = 0
     place_for(order, one, block, index)
     if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == one:
@@ -197,7 +205,7 @@ cdef inline Py_ssize_t rank_of_score(const Order* order, double score, bint behi
 
 
 cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t count, Element** out) noexcept nogil:
-    """The elements of `count` ranks from `first` on, which all exist."""
+    """Copy the elements of `count` ranks from `first` on to `out`. All these ranks must exist."""
     cdef Py_ssize_t block = 0, taken, i
     while first >= order.counts[block]:
         first -= order.counts[block]
@@ -230,18 +238,18 @@ cdef inline int grow(Order* order) except -1:
 
 
 cdef inline int insert_block(Order* order, Py_ssize_t at) except -1:
-    cdef Item* made
+    cdef Item* block
     if order.count == order.room:
         grow(order)
     if order.count == 0:
         order.block_room = BLOCK_MIN
-    made = <Item*>malloc(order.block_room * sizeof(Item))
-    if made == NULL:
+    block = <Item*>malloc(order.block_room * sizeof(Item))
+    if block == NULL:
         raise MemoryError
     memmove(order.blocks + at + 1, order.blocks + at, (order.count - at) * sizeof(Item*))
     memmove(order.tops + at + 1, order.tops + at, (order.count - at) * sizeof(double))
     memmove(order.counts + at + 1, order.counts + at, (order.count - at) * sizeof(int32_t))
-    order.blocks[at] = made
+    order.blocks[at] = block
     order.counts[at] = 0
     order.count += 1
     return 0
@@ -265,19 +273,20 @@ cdef inline void set_top(Order* order, Py_ssize_t at) noexcept nogil:
 
 cdef inline int insert_ordered(Order* order, Element* one) except -1:
     cdef Py_ssize_t block, index, half
-    cdef Item* taker
+    cdef Item* items
     place_for(order, one, &block, &index)
     if order.count == 0:
         insert_block(order, 0)
     elif order.counts[block] == order.block_room < BLOCK_MAX:
-        taker = <Item*>realloc(order.blocks[0], 2 * order.block_room * sizeof(Item))
-        if taker == NULL:
+        items = <Item*>realloc(order.blocks[0], 2 * order.block_room * sizeof(Item))
+        if items == NULL:
             raise MemoryError
-        order.blocks[0] = taker
+        order.blocks[0] = items
         order.block_room *= 2
     elif order.counts[block] == BLOCK_MAX:
         insert_block(order, block + 1)
-        # At the very end the new block stays nearly empty: scores that rise, as times do, fill every block.
+        # An append at the very end starts a nearly empty block instead of splitting in half, so rising scores
+        # such as times fill every block.
         half = index if block + 2 == order.count and index == BLOCK_MAX else BLOCK_MAX // 2
         if block == 0 and index == 0:
             # The start of the order is treated alike, because LPUSH adds there.
@@ -291,16 +300,16 @@ cdef inline int insert_ordered(Order* order, Element* one) except -1:
             index -= half
         else:
             set_top(order, block + 1)
-    taker = order.blocks[block]
-    move_items(taker, index + 1, taker, index, order.counts[block] - index)
-    taker[index] = Item(one.score, one)
+    items = order.blocks[block]
+    move_items(items, index + 1, items, index, order.counts[block] - index)
+    items[index] = Item(one.score, one)
     order.counts[block] += 1
     set_top(order, block)
     return 0
 
 
 cdef inline void join_blocks(Order* order, Py_ssize_t at) noexcept nogil:
-    """Join a block with the next one, where both fill no more than two thirds of one."""
+    """Merge a block with the next one, if together they fill at most two thirds of a block."""
     if at < 0 or at + 1 >= order.count or 3 * (order.counts[at] + order.counts[at + 1]) > 2 * BLOCK_MAX:
         return
     move_items(order.blocks[at], order.counts[at], order.blocks[at + 1], 0, order.counts[at + 1])
@@ -310,9 +319,9 @@ cdef inline void join_blocks(Order* order, Py_ssize_t at) noexcept nogil:
 
 
 cdef inline void remove_at(Order* order, Py_ssize_t block, Py_ssize_t index) noexcept nogil:
-    cdef Item* giver = order.blocks[block]
+    cdef Item* items = order.blocks[block]
     order.counts[block] -= 1
-    move_items(giver, index, giver, index + 1, order.counts[block] - index)
+    move_items(items, index, items, index + 1, order.counts[block] - index)
     if order.counts[block] == 0:
         remove_block(order, block)
         return

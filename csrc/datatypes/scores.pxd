@@ -1,4 +1,4 @@
-# Scores of sorted sets as text and as sums. Inline.
+# Inline conversions of sorted set scores from and to text, and from counter totals.
 
 cimport cython
 from cpython.mem cimport PyMem_Free
@@ -42,14 +42,14 @@ cdef inline bint to_score(Text text, Py_ssize_t length, double* score) noexcept 
     cdef int64_t number, scale
     if not to_decimal(text, length, &number, &scale):
         return False
-    # Both are exact, so the quotient is the nearest number; and a zero has no sign.
+    # Both operands are exact doubles, so the quotient is correctly rounded, and zero is never -0.
     score[0] = <double>number / <double>scale
     return True
 
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t put_digits(unsigned char* out, int128 number) noexcept nogil:
-    """Write a number that has a positive counterpart, in 40 bytes at most; returns how many."""
+    """Write any int128 but the smallest in decimal, at most 40 bytes, and return the length."""
     cdef unsigned char digits[40]
     cdef Py_ssize_t at = 40
     cdef int128 rest = -number if number < 0 else number
@@ -73,7 +73,7 @@ cdef inline Py_ssize_t put_digits(unsigned char* out, int128 number) noexcept no
 
 @cython.overflowcheck(False)
 cdef inline double of_units(int128 units) noexcept nogil:
-    """The number that is nearest to a total, whose whole part has 64 bits."""
+    """The double nearest to a counter total, whose integer part must fit into 64 bits."""
     cdef unsigned char text[48]
     cdef int128 whole = units // UNIT
     if whole * UNIT == units:
@@ -84,7 +84,7 @@ cdef inline double of_units(int128 units) noexcept nogil:
 
 
 cdef inline Py_ssize_t shortest_digits(double size, unsigned char* digits, int* power) except -1 nogil:
-    """Write the fewest digits that give a finite number above 0, 24 bytes at most; returns how many.
+    """Write the shortest digits that identify a finite positive double, and return their number (<= 24).
 
     `power` gets the power of ten of the first digit.
     """
@@ -114,7 +114,7 @@ cdef inline Py_ssize_t shortest_digits(double size, unsigned char* digits, int* 
 
 
 cdef inline Py_ssize_t put_size(unsigned char* out, double size) except -1 nogil:
-    """Write a finite number above 0 in the forms of Redis 7.2; returns how many bytes."""
+    """Write a finite positive double in the notation of Redis 7.2, and return the length."""
     cdef unsigned char digits[24]
     cdef int power
     cdef Py_ssize_t count = shortest_digits(size, digits, &power), last = power + 1 - count, at
