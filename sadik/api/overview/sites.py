@@ -31,7 +31,7 @@ def sites_of(zones: Mapping[NodeId, str], reports: Mapping[NodeId, NodeReport]) 
             ):
                 times_ms[other] = round(median(times), 3)
             if backlogs := [report.backlog[other] for report in site_reports if other in report.backlog]:
-                writes, lag_ms = sum(one.writes for one in backlogs), max(one.lag_ms for one in backlogs)
+                writes, lag_ms = sum(owed.writes for owed in backlogs), max(one.lag_ms for one in backlogs)
                 backlog[other] = {"writes": writes, "lag_ms": lag_ms}
         documents.append({"site": site, "round_trips_ms": times_ms, "backlog": backlog})
     return documents

@@ -142,5 +142,5 @@ def queue_documents(parts: Iterable[Sequence[QueueLength]]) -> list[dict[str, An
     longest = {one[:2]: one for one in sorted(chain(*parts), key=lambda one: one.length)}
     return [
         {**queue._asdict(), "groups": [group._asdict() for group in queue.groups]}
-        for queue in nlargest(_SHOWN_MAX, longest.values(), key=lambda one: one.length)
+        for queue in nlargest(_SHOWN_MAX, longest.values(), key=lambda replica: replica.length)
     ]

@@ -237,7 +237,7 @@ class Monitors:
 def _lines_of(job: Job, head: bytes, script_head: bytes, scope: Scope) -> Iterator[bytes]:
     """The lines of a command. As in Redis, EXEC follows its commands, and a script precedes its calls."""
     scripts = calls_by_script(job.calls)
-    for executed in (*(one for one in job.inner or () if one.reply is not NOT_RUN), job):
+    for executed in (*(inner for inner in job.inner or () if inner.reply is not NOT_RUN), job):
         if (
             executed.command is not None
             and "admin" not in executed.command.flags

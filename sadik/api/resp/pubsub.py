@@ -173,7 +173,7 @@ class PubSub:
         session: Session,
         names: Sequence[bytes],
         listeners: dict[bytes, dict[int, Session]],
-        own: dict[bytes, None],
+        session_names: dict[bytes, None],
     ) -> list[int]:
         if session.id not in self._connections:
             # The client has disconnected, or the session belongs to no connection of this server.
@@ -184,7 +184,7 @@ class PubSub:
         counts = []
         for name in names:
             listeners.setdefault(name, {})[session.id] = session
-            own[name] = None
+            session_names[name] = None
             self._processes.tell((self._kind_of(listeners), name, session.id), session.user.name)
             counts.append(subscription_count(session, is_sharded=listeners is self.shard_channels))
         return counts
