@@ -516,7 +516,7 @@ class Testbed:
         """
 
         async def operate(node: FullNode) -> None:
-            changes = [("join", machine) for machine in join] + [("leave", one) for one in leave]
+            changes = [("join", machine) for machine in join] + [("leave", machine) for machine in leave]
             plans = [
                 await node.administration.stage({"action": how, "node": machine.name})
                 for how, machine in changes

@@ -78,19 +78,19 @@ def _check_core_phase(oracle: Oracle, phase: Phase) -> list[Violation]:
     if not requests:
         violations.append(Violation("C2", "nobody asked the core for anything"))
     last: dict[tuple[bytes, bool], Operation] = {}
-    for one in requests:
-        if one.node in phase.nodes:
-            last[one.key, one.writes] = one
-            if one.start_ms > limit_ms and one.outcome != "done":
-                text = f"{name(one)} was {one.outcome} by the core {one.start_ms - phase.start_ms:.0f} ms on"
-                violations.append(Violation("C2", f"{text}: {one.reason}", (one.number,), one.key))
-    for (key, writes), one in last.items():
-        if one.outcome != "done" and one.start_ms <= limit_ms:
+    for op in requests:
+        if op.node in phase.nodes:
+            last[op.key, op.writes] = op
+            if op.start_ms > limit_ms and op.outcome != "done":
+                text = f"{name(op)} was {op.outcome} by the core {op.start_ms - phase.start_ms:.0f} ms on"
+                violations.append(Violation("C2", f"{text}: {op.reason}", (op.number,), op.key))
+    for (key, writes), op in last.items():
+        if op.outcome != "done" and op.start_ms <= limit_ms:
             what = "write" if writes else "read"
-            text = f"no {what} was seen to succeed in time; the last was {name(one)}: {one.reason}"
-            violations.append(Violation("C2", text, (one.number,), key))
-        elif one.outcome == "done" and not writes:
-            violations += _check_core_read(oracle, phase, one)
+            text = f"no {what} was seen to succeed in time; the last was {name(op)}: {op.reason}"
+            violations.append(Violation("C2", text, (op.number,), key))
+        elif op.outcome == "done" and not writes:
+            violations += _check_core_read(oracle, phase, op)
     return violations
 
 

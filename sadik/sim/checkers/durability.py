@@ -55,9 +55,9 @@ def _promised_writes(
             elif fault.kind in ("flip", "torn"):
                 return
     earlier = [
-        (oracle.synced_before(one.since_ms), one.since_ms)
-        for one in oracle.history.recoveries
-        if one.node == recovery.node and one.at_ms < recovery.at_ms and one.cause != "crash"
+        (oracle.synced_before(previous.since_ms), previous.since_ms)
+        for previous in oracle.history.recoveries
+        if previous.node == recovery.node and previous.at_ms < recovery.at_ms and previous.cause != "crash"
     ]
     for key_history in oracle.stories.values():
         for index in range(len(key_history.writes)):

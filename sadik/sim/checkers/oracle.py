@@ -62,7 +62,13 @@ def names(operations: Sequence[Operation]) -> str:
 
 
 class Oracle:
-    """A history, with the queries that checkers share. ``undecided`` counts searches that gave up."""
+    """A history, with the queries that checkers share.
+
+    Attributes:
+        stories: The ``KeyHistory`` of each key.
+        finals: The final phases of the run, after healing and convergence.
+        undecided: The number of linearizability searches that gave up.
+    """
 
     def __init__(self, history: History) -> None:
         self.history = history
@@ -113,6 +119,7 @@ class Oracle:
         return periods
 
     def story(self, key: bytes) -> KeyHistory | None:
+        """The ``KeyHistory`` of a key; None if the history has no operation on it."""
         return self.stories.get(key)
 
     def is_final(self, operation: Operation | TypedRequest | QueueRequest) -> bool:

@@ -118,26 +118,24 @@ def fallbacks_do_not_count_as_primaries(oracle: Oracle) -> list[Violation]:
     The check uses the nodes that stored the write, and the number of reachable primaries.
     """
     violations: list[Violation] = []
-    for one in oracle.history.operations:
-        need = one.pw if one.writes else one.pr
-        if not need or one.outcome != "done":
+    for op in oracle.history.operations:
+        need = op.pw if op.writes else op.pr
+        if not need or op.outcome != "done":
             continue
-        if (one.primaries or one.fallbacks) and len(one.primaries) < need:
-            text = (
-                f"{name(one)} asked for {need} primaries, and {', '.join(one.primaries) or 'none'} answered"
-            )
-            violations.append(Violation("Q3", text, (one.number,), one.key))
+        if (op.primaries or op.fallbacks) and len(op.primaries) < need:
+            text = f"{name(op)} asked for {need} primaries, and {', '.join(op.primaries) or 'none'} answered"
+            violations.append(Violation("Q3", text, (op.number,), op.key))
             continue
-        primaries = set().union(*oracle.owners_between(one.key, one.start_ms, one.end_ms))
-        non_primaries = [node for node in one.primaries if primaries and node not in primaries]
+        primaries = set().union(*oracle.owners_between(op.key, op.start_ms, op.end_ms))
+        non_primaries = [node for node in op.primaries if primaries and node not in primaries]
         if non_primaries:
-            text = f"{name(one)} counts {', '.join(non_primaries)} as primaries, which they are not"
-            violations.append(Violation("Q3", text, (one.number,), one.key))
+            text = f"{name(op)} counts {', '.join(non_primaries)} as primaries, which they are not"
+            violations.append(Violation("Q3", text, (op.number,), op.key))
             continue
-        reached = _primaries_in_reach(oracle, one)
+        reached = _primaries_in_reach(oracle, op)
         if reached is not None and reached < need:
-            text = f"{name(one)} succeeded with {need} primaries, of which {reached} were in reach"
-            violations.append(Violation("Q3", text, (one.number,), one.key))
+            text = f"{name(op)} succeeded with {need} primaries, of which {reached} were in reach"
+            violations.append(Violation("Q3", text, (op.number,), op.key))
     return violations
 
 

@@ -12,21 +12,21 @@ def siblings_are_exact(oracle: Oracle) -> list[Violation]:
     that no sibling is missing.
     """
     violations: list[Violation] = []
-    for story in oracle.stories.values():
-        for read in story.reads:
-            obsolete = story.obsolete(story.shown[read.number])
+    for history in oracle.stories.values():
+        for read in history.reads:
+            obsolete = history.obsolete(history.shown[read.number])
             if obsolete:
                 violations.append(
                     Violation(
                         "D4",
-                        f"{name(read)} shows {names(story.writes_in(obsolete))} beside what replaced it",
-                        (read.number, *(write.number for write in story.writes_in(obsolete))),
-                        story.key,
+                        f"{name(read)} shows {names(history.writes_in(obsolete))} beside what replaced it",
+                        (read.number, *(write.number for write in history.writes_in(obsolete))),
+                        history.key,
                     )
                 )
             if len(read.values) > 1:
                 violations += _duplicate_values(
-                    oracle, story.key, [value.value for value in read.values], name(read)
+                    oracle, history.key, [value.value for value in read.values], name(read)
                 )
     for where, stored, _ in oracle.sets:
         stored_history = oracle.story(stored.key)

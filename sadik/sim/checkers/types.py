@@ -140,7 +140,7 @@ def refused_adds_are_not_shown(oracle: Oracle) -> list[Violation]:
     violations: list[Violation] = []
     for read in oracle.history.changes:
         for element, value in read.shown if read.verb == "look" and read.outcome == "done" else ():
-            adds = [one for one in named.get((read.key, element), ()) if one.start_ms < read.end_ms]
+            adds = [add for add in named.get((read.key, element), ()) if add.start_ms < read.end_ms]
             # E1 checks counters and numeric fields.
             if not element or any(add.adds_up or add.value == value for add in adds):
                 continue

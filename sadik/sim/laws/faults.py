@@ -193,7 +193,7 @@ class Faults:
     async def overload(self, rng: random.Random) -> bool:
         """Overload one node with a crowd of clients.
 
-        Simulated work takes no time, so pauses and delayed messages stand in for the CPU load.
+        Simulated work takes no time, so pauses and delayed messages model the CPU load.
         """
         if name := self._victim(rng):
             async with self._holding(name):

@@ -44,6 +44,7 @@ def across_sites(rng: random.Random, plan: TrialPlan) -> TrialPlan:
 
 
 def _place(rng: random.Random, bucket: BucketPlan, sites: list[str]) -> BucketPlan:
+    """Give a bucket random replica counts per site, site-aware quorums, or a home site."""
     (kind,), site = rng.choices(list(_KINDS), list(_KINDS.values())), rng.choice(sites)
     properties: dict[str, Any] = dict(bucket.properties)
     if rng.random() < 0.85:

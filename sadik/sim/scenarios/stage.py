@@ -26,8 +26,8 @@
                                     turns that off
 ==================================  ===================================================================
 
-A line of output is a message, with milliseconds since the command, or a reply to a client. A message
-that is cut off by a split is marked.
+A line of output is a message, with the milliseconds since the command, or a reply to a client. A message that
+a network partition blocks is marked.
 """
 
 from __future__ import annotations
