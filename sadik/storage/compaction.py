@@ -3,7 +3,7 @@
 A job takes some sealed segments (victims), copies what is live into one new segment, waits until that is
 durable and sealed, and only then deletes the victims. A copy keeps its sequence number, so a crash at any
 point leaves at worst two copies of one record. Jobs are generators: each step moves one bounded piece;
-``WAIT`` says that nothing can go on before a sync round.
+``WAIT`` means that the job cannot continue before the next sync round.
 
 A removal record may be dropped only if no other segment holds an older record of its key. Such a record is
 dead, and each segment knows the smallest sequence number of its dead records. So a removal goes if its number
@@ -67,7 +67,7 @@ SMALL_SHARE: Final = 16
 SMALL_COUNT: Final = 8
 """Segments below a sixteenth of the full size are merged once there are eight: restarts leave them behind."""
 PINNED_SHARE: Final = 10
-"""Removals are compared with all other segments once they are a tenth of the log."""
+"""Pinned removals are checked key by key (``removals.py``) once they are a tenth of the log."""
 _COMPARED_BYTES_MAX: Final = REMOVAL_BYTES << 20
 """The limit on the removal records of one comparison, which keeps all of them in memory."""
 _TREND_NS: Final = 1_500_000_000
@@ -97,18 +97,18 @@ class NeededRemovals(NamedTuple):
 class CopyTarget:
     """The new segment of a compaction job. Its file is created for the first record."""
 
-    def __init__(self, log: Log, room: int) -> None:
+    def __init__(self, log: Log, capacity: int) -> None:
         self.log = log
-        self.room = room
+        self.room = capacity
         self.writer: SegmentWriter | None = None
 
     def copy(self, source: Segment, run: RecordRun, hides: NeededRemovals) -> int:
         """Copy the live records of a run, and point the index at the copies. Returns the bytes written.
 
         Args:
-            hides: Whether a removal record may still hide something; otherwise it is dropped.
+            hides: Whether a removal record may still hide an older record; otherwise it is dropped.
         Raises:
-            StorageError: No room, or the disk refused; the index still points to the source.
+            StorageError: There is no space, or the write failed. The index still points to the source.
         """
         log = self.log
         entries = run.scan.entries
@@ -167,7 +167,7 @@ class CopyTarget:
 
         Returns whether any of them is copied.
         """
-        # Steps leave a great many system records that are replaced. Only the newest ones get a look.
+        # Steps leave many superseded system records. Examine only the newest one of each name.
         newest = {
             count_below(entries, known.offset)
             for known in self.log.system.values()
@@ -235,8 +235,8 @@ def _is_current(log: Log, source: Segment, entry: IndexEntry) -> bool:
 
 
 def _points_to(log: Log, source: Segment, entry: IndexEntry) -> bool:
-    found = log.index.find(entry.digest)
-    return found is not None and (found.segment, found.offset) == (source.handle, entry.offset)
+    location = log.index.find(entry.digest)
+    return location is not None and (location.segment, location.offset) == (source.handle, entry.offset)
 
 
 class Survey:
@@ -247,43 +247,44 @@ class Survey:
         self._system: dict[int, int] = {}
         for known in log.system.values():
             self._system[known.handle] = self._system.get(known.handle, 0) + known.length
-        # The smallest dead number of each segment with its handle, in ascending order.
-        found = [(0 if s.holes else self._live[h][2], h) for h, s in log.segments.items()]
-        self.oldest_dead = [*sorted(found), (segment.SEQ_MAX, -1), (segment.SEQ_MAX, -1)]
+        # The smallest dead sequence number of each segment with its handle, in ascending order.
+        oldest = [(0 if s.holes else self._live[h][2], h) for h, s in log.segments.items()]
+        self.oldest_dead = [*sorted(oldest), (segment.SEQ_MAX, -1), (segment.SEQ_MAX, -1)]
         self._has_unreadable_files = bool(log.foreign)
 
-    def needed(self, found: Segment) -> bool:
+    def needed(self, candidate: Segment) -> bool:
         """Whether keys or names of the system table point into a segment."""
-        return self._live[found.handle][0] > 0 or found.handle in self._system
+        return self._live[candidate.handle][0] > 0 or candidate.handle in self._system
 
-    def dead_seq_min(self, found: Segment) -> int:
-        return self._live[found.handle][2]
+    def dead_seq_min(self, candidate: Segment) -> int:
+        return self._live[candidate.handle][2]
 
-    def removals_below(self, found: Segment) -> int:
+    def removals_below(self, candidate: Segment) -> int:
         """The sequence number below which the removals of a segment hide no record of another segment."""
         if self._has_unreadable_files:
             return 0
         first, second = self.oldest_dead[:2]
-        return second[0] if first[1] == found.handle else first[0]
+        return second[0] if first[1] == candidate.handle else first[0]
 
-    def kept(self, found: Segment) -> int:
+    def kept(self, candidate: Segment) -> int:
         """Bytes of removal and system records that a copy must keep."""
-        system = self._system.get(found.handle, 0)
-        return system if self.removals_below(found) > found.seq_max else system + found.pinned
+        system = self._system.get(candidate.handle, 0)
+        return system if self.removals_below(candidate) > candidate.seq_max else system + candidate.pinned
 
-    def removals(self, found: Segment) -> int:
+    def removals(self, candidate: Segment) -> int:
         """Bytes of removal records that are kept because they may hide something."""
-        return self.kept(found) - self._system.get(found.handle, 0)
+        return self.kept(candidate) - self._system.get(candidate.handle, 0)
 
-    def live(self, found: Segment) -> int:
+    def live(self, candidate: Segment) -> int:
         """The bytes that compaction would copy from a segment, rounded up a little."""
-        return self._live[found.handle][1] + self.kept(found)
+        return self._live[candidate.handle][1] + self.kept(candidate)
 
 
 class LiveTrend:
-    """Finds the segments that will be empty within a minute, if their records go on dying as they do.
+    """Predicts the segments that will be empty within a minute, at the rate their records are dying.
 
-    Sessions and jobs die in the order of their writes. A copy of such a segment would soon be garbage, too.
+    Sessions and jobs are deleted in the order of their writes. A copy of such a segment would soon be
+    garbage, too.
     """
 
     def __init__(self) -> None:
@@ -297,9 +298,9 @@ class LiveTrend:
             self._older, self._newer = self._newer, (now_ns, live)
         then_ns, before = self._older
         return [
-            found
-            for found, left in zip(candidates, live.values(), strict=True)
-            if (before.get(found.number, 0) - left) * _EMPTYING_NS > left * (now_ns - then_ns) > 0
+            candidate
+            for candidate, left in zip(candidates, live.values(), strict=True)
+            if (before.get(candidate.number, 0) - left) * _EMPTYING_NS > left * (now_ns - then_ns) > 0
         ]
 
 
@@ -330,7 +331,7 @@ class Compactor:
             return None
         survey = Survey(log)
         in_order = sorted(candidates, key=number_of)
-        sound = [found for found in in_order if not found.damaged]
+        sound = [candidate for candidate in in_order if not candidate.damaged]
         free, pinning = log.free_bytes(0), None
         self._segment_bytes_max = segment_bytes_for(log, self._configured_bytes)
         dead_min = DEAD_RATIO_FULL if free > 2 * self._segment_bytes_max else _DEAD_RATIO_LAST
@@ -342,10 +343,10 @@ class Compactor:
                 empty = [found for found in sound if not survey.live(found) and found is not pinning]
                 return self._run([pinning, *empty], survey, None)
             # Segments that are emptying by themselves may wait, up to the size of one full segment.
-            sizes = accumulate((found.size for found in emptying), initial=0)
-            for found, before in zip(emptying, sizes, strict=False):
+            sizes = accumulate((candidate.size for candidate in emptying), initial=0)
+            for candidate, before in zip(emptying, sizes, strict=False):
                 if before < self._segment_bytes_max - _SLACK_BYTES:
-                    in_order.remove(found)
+                    in_order.remove(candidate)
         if chosen := self._choose_victims(in_order, survey, free, dead_min):
             return self._run(chosen, survey, None)
         if pinning is None and (pile := self._segments_to_compare(sound, survey)):
@@ -353,7 +354,7 @@ class Compactor:
         return None
 
     def _pinning(self, candidates: list[Segment], survey: Survey) -> Segment | None:
-        """The segment with the oldest dead record, if compacting from there on would free many removals."""
+        """Return the segment with the oldest dead record, if compacting from it on unpins many removals."""
         pinned = sorted(((found.seq_max, survey.removals(found)) for found in candidates), reverse=True)
         total = sum(size for _, size in pinned)
         if total < self._pinned_bytes:
@@ -362,7 +363,7 @@ class Compactor:
         # Copies unpin nothing if old keys keep dying in them.
         if self._unpinning_bytes > total or self._log.foreign:
             return None
-        by_handle = {found.handle: found for found in candidates}
+        by_handle = {candidate.handle: candidate for candidate in candidates}
         copied = freed = 0
         for (_, handle), (next_dead, _) in pairwise(survey.oldest_dead):
             if handle not in by_handle:
@@ -377,64 +378,68 @@ class Compactor:
     def _choose_victims(
         self, candidates: list[Segment], survey: Survey, free: int, dead_min: float
     ) -> list[Segment]:
-        worth: list[tuple[float, int, Segment]] = []
+        worthwhile: list[tuple[float, int, Segment]] = []
         small: list[Segment] = []
         empty: list[Segment] = []
-        for found in candidates:
-            live = survey.live(found)
+        for candidate in candidates:
+            live = survey.live(candidate)
             fits = live == 0 or live + _SLACK_BYTES <= free
-            if found.damaged:
-                if fits and (not found.evacuated or not (survey.needed(found) or found.holes)):
-                    return [found]
+            if candidate.damaged:
+                if fits and (not candidate.evacuated or not (survey.needed(candidate) or candidate.holes)):
+                    return [candidate]
                 continue
             if live == 0:
-                empty.append(found)
+                empty.append(candidate)
                 continue
             if not fits:
                 continue
             # The tail that a crash has left is garbage, too: recovery has copied or dropped its records.
-            end = max(found.end, found.size - FOOTER_BYTES)
+            end = max(candidate.end, candidate.size - FOOTER_BYTES)
             dead = 1 - live / max(1, end - DATA_START)
             if dead >= dead_min:
-                worth.append((-dead, found.number, found))
+                worthwhile.append((-dead, candidate.number, candidate))
             if live * SMALL_SHARE <= self._segment_bytes_max:
-                small.append(found)
+                small.append(candidate)
         if empty:
             # One job takes all empty segments. Each job waits for a sync, and overwrites may empty several
             # segments in that time.
             return empty
-        if worth:
-            return self._fill_one_segment([found for _, _, found in sorted(worth)], survey, free)
+        if worthwhile:
+            return self._fill_one_segment([candidate for _, _, candidate in sorted(worthwhile)], survey, free)
         # A single small segment would be copied again and again without any gain.
         if len(small) >= SMALL_COUNT and len(chosen := self._fill_one_segment(small, survey, free)) > 1:
             return chosen
         return []
 
-    def _fill_one_segment(self, found: list[Segment], survey: Survey, free: int) -> list[Segment]:
-        """The first segments of ``found`` whose live records fit into one new segment; at least one."""
-        room = min(self._segment_bytes_max, free) - _SLACK_BYTES - survey.live(found[0])
-        chosen = found[:1]
-        for more in found[1:]:
-            room -= survey.live(more)
-            if room < 0:
+    def _fill_one_segment(self, candidates: list[Segment], survey: Survey, free: int) -> list[Segment]:
+        """The first segments of ``candidates`` whose live records fit into one new segment; at least one."""
+        bytes_left = min(self._segment_bytes_max, free) - _SLACK_BYTES - survey.live(candidates[0])
+        chosen = candidates[:1]
+        for candidate in candidates[1:]:
+            bytes_left -= survey.live(candidate)
+            if bytes_left < 0:
                 break
-            chosen.append(more)
+            chosen.append(candidate)
         return chosen
 
-    def _segments_to_compare(self, found: list[Segment], survey: Survey) -> list[Segment]:
+    def _segments_to_compare(self, candidates: list[Segment], survey: Survey) -> list[Segment]:
         """Choose segments with many pinned removals, if there are enough to pay for a comparison.
 
         Removals that the last comparison kept are compared again only when their size has doubled.
         """
-        held = {s.handle: survey.removals(s) for s in found if survey.removals(s) >= DEAD_RATIO_MIN * s.size}
-        least = sum(s.size for s in found) // PINNED_SHARE
-        needed = sum(held[s.handle] for s in found if s.handle in held and s.compared)
-        if self._needed_bytes is not None and needed > 2 * self._needed_bytes + least:
+        held = {
+            s.handle: survey.removals(s) for s in candidates if survey.removals(s) >= DEAD_RATIO_MIN * s.size
+        }
+        threshold = sum(s.size for s in candidates) // PINNED_SHARE
+        needed = sum(held[s.handle] for s in candidates if s.handle in held and s.compared)
+        if self._needed_bytes is not None and needed > 2 * self._needed_bytes + threshold:
             self._needed_bytes = None
-            for one in found:
-                one.compared = False
-        pile = sorted((-held[s.handle], s.number, s) for s in found if s.handle in held and not s.compared)
-        if -sum(row[0] for row in pile) <= least:
+            for candidate in candidates:
+                candidate.compared = False
+        pile = sorted(
+            (-held[s.handle], s.number, s) for s in candidates if s.handle in held and not s.compared
+        )
+        if -sum(row[0] for row in pile) <= threshold:
             if self._needed_bytes is None:
                 self._needed_bytes = needed
             return []
@@ -442,7 +447,7 @@ class Compactor:
         while count < len(pile) and (bytes_left > 0 or not count):
             bytes_left += pile[count][0]
             count += 1
-        return [one for _, _, one in pile[:count]]
+        return [candidate for _, _, candidate in pile[:count]]
 
     def _run(
         self, victims: list[Segment], survey: Survey, removals: Removals | None
@@ -450,9 +455,9 @@ class Compactor:
         log = self._log
         if removals is not None:
             yield from removals.compare()
-        room = DATA_START + sum(survey.live(victim) for victim in victims) + _SLACK_BYTES
-        target = CopyTarget(log, room)
-        # The limits are taken before the copying, which would make the originals look dead.
+        capacity = DATA_START + sum(survey.live(victim) for victim in victims) + _SLACK_BYTES
+        target = CopyTarget(log, capacity)
+        # Compute the limits before copying, which would make the originals look dead.
         limits = [survey.removals_below(victim) for victim in victims]
         test = None if removals is None else removals.hides
         done: list[Segment] = []
@@ -483,15 +488,15 @@ class Compactor:
                 # On a full disk this makes room for the manifest.
                 with suppress(OSError):
                     log.delete_snapshot(victim)
-        # A second sync round must end before the victims go. It covers the footer of the copy, without which
-        # rot could pass for a torn tail. It covers the writes that made the victims' records garbage, and the
-        # earlier deletions of segments, whose records the dropped removals may have hidden. It also writes a
-        # manifest that no longer requires the victims.
+        # A second sync round must end before the victims are deleted. It covers the footer of the copy,
+        # without which corruption could pass for a torn tail. It covers the writes that made the victims'
+        # records garbage, and the earlier deletions of segments, whose records the dropped removals may have
+        # hidden. It also writes a manifest that no longer requires the victims.
         log.manifest_due = True
-        wanted = log.next_round()
+        sync_round = log.next_round()
         yield from self._wait_for_sync()
         for victim in garbage:
-            self._delete(victim, wanted)
+            self._delete(victim, sync_round)
             yield _DELETION_BYTES
 
     def _copy(self, victim: Segment, target: CopyTarget, hides: NeededRemovals) -> Generator[int, None, None]:
@@ -533,8 +538,8 @@ class Compactor:
         log = self._log
         listed = listed_between(log, victim, gap.start, gap.stop)
         if listed is None:
-            places = log.index.entries_of(victim.handle)
-            lost = [digest for offset, digest in places if gap.start <= offset < gap.stop]
+            locations = log.index.entries_of(victim.handle)
+            lost = [digest for offset, digest in locations if gap.start <= offset < gap.stop]
         else:
             lost = [entry.digest for entry in listed if _points_to(log, victim, entry)]
             for entry in listed:
