@@ -6,17 +6,19 @@ values.
 
 * **Batches.** ``read_batch`` and ``write_batch`` are the data path. They take packed arrays, so an operation
   needs no Python object. ``get``, ``put`` and their plural forms are simpler and slower.
-* **Durability.** A write that has returned survives the death of the process. It survives a power cut once a
+* **Durability.** A write that has returned survives a crash of the process. It survives a power cut once a
   later sync has succeeded. ``sync`` blocks, while ``sync_begin`` and ``sync_done`` let a thread do the work.
-  Each write returns a rising number, its *ticket*, and ``durable_ticket`` says how far the syncs have come.
+  Each write returns an increasing number, its *ticket*, and ``durable_ticket`` is the last synced one.
 * **Absent, stored or error.** An unreadable record is ERROR, never ABSENT and never an older version.
-* **Spaces.** The node gives each bucket a number (uint32, from 1), and a new one after each flush. The engine
-  counts keys by these spaces. ``retire`` turns a whole space into garbage in O(1), and compaction reclaims
-  it. Reads treat readable garbage as absent, but ``scan`` may show it.
+* **Spaces.** The node gives each bucket a number (uint32, from 1), its *space*, and a new one after each
+  flush. The engine counts keys by space. ``retire`` turns a whole space into garbage in O(1), and compaction
+  reclaims it. Reads treat readable garbage as absent, but ``scan`` may show it.
+* **Dead records.** The node flags a record as dead if it has no live value, such as a tombstone. It is stored
+  like any other, but not counted as a key.
 * **System table.** It holds a few small named values, such as the buckets and the identity record. They
   become durable in the same order as the data.
-* **Steps.** ``write_step`` stores keys, removals and system values atomically. A crash leaves a prefix of the
-  steps that were written.
+* **Steps.** A step is an atomic write batch: ``write_step`` stores keys, removals and system values together.
+  A crash leaves a prefix of the steps that were written.
 * **Threads.** Only the callable of a ``SyncRequest`` may run on another thread.
 """
 
@@ -108,7 +110,7 @@ class SyncRequest(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """An engine's figures at one moment, for metrics and status pages."""
+    """A snapshot of an engine's statistics, for metrics and status pages."""
 
     engine: str
     keys: int
@@ -122,7 +124,7 @@ class Statistics:
     writable: bool
     details: dict[str, int | str]
     large_collections: dict[bytes, int] = field(default_factory=dict)
-    """The first halves of digests that many records share, with their rough numbers. It may be empty."""
+    """Approximate record counts by shared first half of a digest, for large collections. May be empty."""
 
 
 class Engine(Protocol):
@@ -158,8 +160,8 @@ class Engine(Protocol):
         Returns:
             The ticket of this write: durable once ``durable_ticket`` >= it.
         Raises:
-            StorageFull: No room; nothing of the batch was stored.
-            StorageFailed: The engine refuses writes until reopened.
+            StorageFull: The disk is full; nothing of the batch was stored.
+            StorageFailed: The engine rejects writes until it is reopened.
         """
         ...
 
@@ -170,11 +172,12 @@ class Engine(Protocol):
 
         The result and the errors are those of ``write_batch``.
 
-        A step counts whole or not at all, also after a crash in the middle of it. The steps that count after
-        a crash are a prefix of those that were written, with all that were durable. A step that an open has
-        dropped never comes back. No other call may write the keys that steps write.
+        A step is applied entirely or not at all, even after a crash in the middle of it. The steps that
+        survive a crash are a prefix of those that were written, and include all that were durable. A step
+        that recovery has dropped never comes back. No other call may write the keys that steps write.
 
-        On a full disk a step gets the same room as its batch, or the whole reserve if it stores no key.
+        On a full disk a step may use as much space as its batch could, or the whole reserve if it stores no
+        key.
         """
         ...
 
@@ -224,8 +227,9 @@ class Engine(Protocol):
         ``after=b""`` starts at the first key. A ``space`` limits the scan to its keys, and a retired space
         has none.
 
-        Ends early with the value that brings the values to ``bytes_max`` bytes; only an empty page is the
-        end. Keys present throughout a walk are met exactly once; keys written meanwhile may or may not be.
+        The page ends early with the value that brings the values to ``bytes_max`` bytes, so only an empty
+        page marks the end. Keys that are present throughout a scan are returned exactly once. Keys that are
+        written meanwhile may or may not be.
         """
         ...
 
@@ -242,8 +246,8 @@ class Engine(Protocol):
 
         Garbage, unreadable records and the spaces in ``without`` are left out.
 
-        Ends with the entry that brings names and values to ``bytes_max`` bytes. A walk goes on until ``last``
-        is ``stop``.
+        The page ends with the entry that brings names and values to ``bytes_max`` bytes. The scan is complete
+        when ``last`` equals ``stop``.
 
         Args:
             dead: True gives only the entries that are flagged dead, and False only the others. The log engine
@@ -289,11 +293,11 @@ class Engine(Protocol):
 
     @property
     def losses(self) -> int:
-        """How often stored data was found unreadable or given up. The node takes a new actor if it rises."""
+        """How often data was found unreadable or given up. When it rises, the node takes a new actor id."""
         ...
 
     def is_rotten(self, digest: bytes) -> bool:
-        """Read a key's record again, and tell whether it is damaged.
+        """Read a key's record again, and return whether it is corrupt.
 
         An I/O error gives False, because it may be temporary.
         """
@@ -303,16 +307,16 @@ class Engine(Protocol):
     def in_doubt(self) -> bool:
         """Whether the engine has lost records whose keys it does not know.
 
-        Any older or absent key may have been among them. Such keys are errors until they are written again,
-        or until ``accept_loss``.
+        Any older or absent key may have been among them, so these keys are unverified ("in doubt"). Reading
+        one is an error until it is written again, or until ``accept_loss``.
         """
         ...
 
     def accept_loss(self) -> int:
         """End the state ``in_doubt``, give up unreadable system values, and return the ticket.
 
-        The node calls this after a repair from other replicas, or by its operator's order. Keys that are
-        known to be unreadable stay errors until they are written.
+        The node calls this after a repair from other replicas, or when its operator asks for it. Keys that
+        are known to be unreadable stay errors until they are written.
 
         Raises:
             StorageFailed: The engine refuses writes until reopened.
@@ -356,7 +360,7 @@ class Engine(Protocol):
         ...
 
     def has_room(self) -> bool:
-        """Whether the disk seems to have room for a small write. This costs a system call."""
+        """Whether the disk seems to have space for a small write. This costs a system call."""
         ...
 
     def statistics(self) -> Statistics: ...

@@ -1,4 +1,4 @@
-"""Scans of all records, in the order that is cheapest for the engine.
+"""Full scans: visit all records in the order that is cheapest for the engine (``node/full_scans.py``).
 
 Digest order would cost the log engine one random disk read for each record, so it is scanned in log order.
 """
@@ -17,7 +17,7 @@ from sadik.storage.record_engine import LAST_DIGEST
 from sadik.storage.segment_file import DATA_START, Gap, Segment, SpanReader, walk
 
 _MARKED_SLOTS: Final = 1 << 18
-"""The slots of the index that one step marks, which takes about a millisecond."""
+"""The number of index slots that one step marks, which takes about a millisecond."""
 _SEEK_BYTES: Final = 1 << 16
 """A random read takes about as long as this many sequential bytes."""
 _PASSES: Final = 2
@@ -32,7 +32,7 @@ class FullScan(Protocol):
         ...
 
     def are_ahead(self, digests: Buffer) -> bytes | bytearray:
-        """A byte for each packed digest: 1 if the scan will return its key, as long as that is stored.
+        """Return a byte per packed digest: 1 if the scan has yet to return its key, if that stays stored.
 
         A write leaves the answer unchanged, and a removal may clear it.
         """
@@ -54,7 +54,9 @@ class DigestScan:
 
     def are_ahead(self, digests: Buffer) -> bytes:
         raw = bytes(digests)
-        return bytes([raw[at : at + DIGEST_BYTES] > self._after for at in range(0, len(raw), DIGEST_BYTES)])
+        return bytes(
+            [raw[offset : offset + DIGEST_BYTES] > self._after for offset in range(0, len(raw), DIGEST_BYTES)]
+        )
 
     def part_done(self) -> float:
         return int.from_bytes(self._after[:2]) / (1 << 16)
@@ -63,9 +65,10 @@ class DigestScan:
 class LogScan:
     """A full scan of a log, in log order. Starting one ends the previous one, because they share the marks.
 
-    The scan marks all keys in the index, and removes each mark when it returns the key. A key keeps its mark
-    when a write or compaction moves it, so the segments only suggest an order. A second pass reads the
-    segments that were written during the first. A walk through the index finds the remaining keys.
+    The scan marks all keys in the index as unscanned, and clears each mark when it returns the key. A key
+    keeps its mark when a write or compaction moves it, so correctness does not depend on the order of the
+    segments. A second pass reads the segments that were written during the first. Finally a walk through the
+    index finds the remaining keys.
     """
 
     def __init__(self, log: Log) -> None:
@@ -80,7 +83,7 @@ class LogScan:
             if (found := next(self._search, None)) is None:
                 if not self._keys_left():
                     return None
-                # An exception has ended the search.
+                # Keys remain, so an exception has ended the generator. Start it again.
                 self._search, found = self._find_keys(), []
             self._found = found
             log.cold_reads.raise_missing()
@@ -117,8 +120,8 @@ class LogScan:
                 if self._unscanned_in(source) * _SEEK_BYTES >= log.end_of(source):
                     yield from self._read_segment(source)
         while self._keys_left():
-            found, after = log.index.unscanned_after(after, _INDEX_KEYS)
-            yield found
+            digests, after = log.index.unscanned_after(after, _INDEX_KEYS)
+            yield digests
 
     def _unscanned_in(self, source: Segment) -> int:
         """The number of marked keys in a segment; 0 once compaction has deleted it."""
@@ -126,9 +129,9 @@ class LogScan:
         return self._log.index.count_unscanned(source.handle) if is_attached else 0
 
     def _read_segment(self, source: Segment) -> Generator[list[bytes], None, None]:
-        log, at, end = self._log, DATA_START, self._log.end_of(source)
-        while at < end and self._unscanned_in(source):
-            if not source.residency.read_ahead(at, end):
+        log, offset, end = self._log, DATA_START, self._log.end_of(source)
+        while offset < end and self._unscanned_in(source):
+            if not source.residency.read_ahead(offset, end):
                 yield []
                 continue
             try:
@@ -137,8 +140,8 @@ class LogScan:
             except OSError:
                 return
             try:
-                piece = next(walk(SpanReader(file), source.codec, at, end))
+                piece = next(walk(SpanReader(file), source.codec, offset, end))
             finally:
                 close_quietly(file)
-            at = piece.stop if isinstance(piece, Gap) else piece.scan.stop
+            offset = piece.stop if isinstance(piece, Gap) else piece.scan.stop
             yield [] if isinstance(piece, Gap) else log.index.unscanned_in(source.handle, piece.scan.entries)

@@ -1,4 +1,8 @@
-"""Finds out whether a read failed because the record is damaged, or because the index has a wrong offset."""
+"""Diagnoses a failed read of the log engine: a corrupt record, or a wrong offset in the index.
+
+An offset can be wrong if it was loaded from an index snapshot. Such a segment is marked ``trusted``, and is
+scanned to correct its offsets when a read first fails.
+"""
 
 from __future__ import annotations
 
@@ -15,68 +19,68 @@ def inspect(log: Log, digest: bytes) -> bool:
     Returns:
         Whether another try can succeed.
     """
-    found = log.index.find(digest)
-    if found is None or found.flags & segment.FLAG_UNREADABLE or found.seq < log.index.doubt_below:
+    location = log.index.find(digest)
+    if location is None or location.flags & segment.FLAG_UNREADABLE or location.seq < log.index.doubt_below:
         return False
-    made = log.segments[found.segment]
-    if made.trusted:
-        made.trusted = False
-        if _relocate(log, made) and log.index.find(digest) != found:
+    source = log.segments[location.segment]
+    if source.trusted:
+        source.trusted = False
+        if _relocate(log, source) and log.index.find(digest) != location:
             return True
     log.index.flag_unreadable(digest)
-    made.damaged = True
-    log.damage(Damage(made.number, found.offset, 0, "a read failed its check"))
+    source.damaged = True
+    log.damage(Damage(source.number, location.offset, 0, "a read failed its check"))
     return False
 
 
 def inspect_failed(log: Log, status: Buffer, digests: Buffer) -> bool:
     """``inspect`` the failed reads of a batch; whether another try can succeed for one of them."""
     view = memoryview(digests).cast("B")
-    better = False
-    for number, found in enumerate(memoryview(status)):
-        if found == ERROR:
-            better |= inspect(log, bytes(view[DIGEST_BYTES * number : DIGEST_BYTES * (number + 1)]))
-    return better
+    can_retry = False
+    for number, code in enumerate(memoryview(status)):
+        if code == ERROR:
+            can_retry |= inspect(log, bytes(view[DIGEST_BYTES * number : DIGEST_BYTES * (number + 1)]))
+    return can_retry
 
 
 def is_rotten(log: Log, digest: bytes) -> bool:
-    """Whether a key's newest record can be read from its segment, and is damaged."""
-    found = log.index.find(digest)
-    if found is None:
+    """Whether a key's newest record is corrupt. An I/O error, which may be temporary, gives False."""
+    location = log.index.find(digest)
+    if location is None:
         return False
-    made = log.segments[found.segment]
+    source = log.segments[location.segment]
     try:
-        file = log.files.open(made.path)
+        file = log.files.open(source.path)
     except OSError:
         return False
     try:
         end = file.size()
-        data = file.read_at(segment.RECORD_HEADER_BYTES, found.offset)
-        scan = made.codec.scan(data, found.offset, end)
-        if scan.stop == found.offset and scan.reason == segment.MORE:
-            data = file.read_at(scan.need, found.offset)
-            scan = made.codec.scan(data, found.offset, end)
+        data = file.read_at(segment.RECORD_HEADER_BYTES, location.offset)
+        scan = source.codec.scan(data, location.offset, end)
+        if scan.stop == location.offset and scan.reason == segment.MORE:
+            data = file.read_at(scan.need, location.offset)
+            scan = source.codec.scan(data, location.offset, end)
     except OSError:
         return False
     finally:
         close_quietly(file)
-    if scan.stop == found.offset:
+    if scan.stop == location.offset:
         return True
     entry = unpack_entry(scan.entries, 0)
     return entry.digest != digest or bool(entry.flags & segment.FLAG_UNREADABLE)
 
 
-def _relocate(log: Log, made: Segment) -> int:
+def _relocate(log: Log, source: Segment) -> int:
     """Read a segment, and correct the offsets of its keys in the index. Returns how many were wrong."""
     try:
-        file = log.files.open(made.path)
+        file = log.files.open(source.path)
     except OSError:
         return 0
     corrected = 0
     try:
-        for piece in walk(SpanReader(file), made.codec, DATA_START, made.end):
+        for piece in walk(SpanReader(file), source.codec, DATA_START, source.end):
             if isinstance(piece, RecordRun):
-                corrected += log.index.relocate(made.handle, piece.scan.entries)
+                corrected += log.index.relocate(source.handle, piece.scan.entries)
     finally:
         close_quietly(file)
     return corrected

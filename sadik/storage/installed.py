@@ -1,4 +1,4 @@
-"""Opens a storage engine by the name of its entry point."""
+"""Opens a storage engine plug-in by the name of its entry point."""
 
 from __future__ import annotations
 
@@ -45,17 +45,17 @@ def opener_of(name: str, engines: PartGroup = ENGINES) -> Callable[[EngineSetup]
     Raises:
         InvalidRequest: No package has a usable engine of this name.
     """
-    found = engines.load(name)
+    engine_class = engines.load(name)
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
             f"the storage engine {name!r} needs another name, because it names a directory: use lowercase "
             f"letters, digits, hyphens and underscores, and neither {HINTS} nor process-N"
         )
-    if not hasattr(found, "open_for"):
+    if not hasattr(engine_class, "open_for"):
         raise InvalidRequest(f"the storage engine {name!r} is no subclass of sadik.storage.KeyValueEngine")
-    if missing := sorted(getattr(found, "__abstractmethods__", ())):
+    if missing := sorted(getattr(engine_class, "__abstractmethods__", ())):
         raise InvalidRequest(f"the storage engine {name!r} lacks the methods {', '.join(missing)}")
-    opener: Callable[[EngineSetup], Engine] = found.open_for
+    opener: Callable[[EngineSetup], Engine] = engine_class.open_for
     return opener
 
 

@@ -1,7 +1,7 @@
-"""The base class of engines over an ordered store of bytes, such as SQLite or LMDB.
+"""The base class of engines on top of an ordered key-value store, such as SQLite or LMDB.
 
-A subclass gives six methods. ``Tables`` adds the lock, checksums, counts, the index of each space, and the
-handling of a full or failed disk. The first byte of a key names one of five tables:
+A subclass implements six methods. ``Tables`` adds the lock, checksums, counts, the index of each space, and
+the handling of a full or failed disk. The first byte of a key names one of five tables:
 
 * ``r``, digest: CRC-32, space, flags, length of the name, name, value.
 * ``m``, space, digest: nothing. It lists the digests of each space.
@@ -41,7 +41,7 @@ from sadik.storage.record_engine import (
 from sadik.storage.spaces import Footprint, SpaceCount, Spaces
 
 FORMAT_VERSION: Final = 2
-"""Version 1 has the same records, but its writer knows no spaces of elements (``log_directory``)."""
+"""Version 1 has the same records, but predates the spaces for elements (``log_directory``)."""
 RECORDS: Final = b"r"
 MEMBERS: Final = b"m"
 COUNTS: Final = b"c"
@@ -89,20 +89,21 @@ class KeyValueEngine(RecordEngine, ABC):
     def walk(self, first: bytes, last: bytes) -> Iterable[tuple[bytes, bytes]]:
         """The keys from ``first`` to ``last``, both included, in order and with their values.
 
-        Give them one by one, because the caller often takes only a few. It may read meanwhile, but not write.
+        Yield them lazily, because the caller often takes only a few. It may read meanwhile, but not write.
         """
 
     @abstractmethod
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Store each value, and remove each key whose value is None. Such a key may be absent.
 
-        All changes count or none, also after an exception or a crash. When the call returns, they survive the
-        death of the process. A power cut may take the latest writes, but none before a write that it leaves.
+        The changes must be atomic, even after an exception or a crash. When the call returns, they must
+        survive a crash of the process. A power cut may lose the latest writes, but must leave a prefix of all
+        writes.
         """
 
     @abstractmethod
     def flush(self) -> None:
-        """Make all earlier writes survive a power cut. This runs on another thread, while writes go on."""
+        """Make all earlier writes survive a power cut. Runs on another thread, concurrently with writes."""
 
     @abstractmethod
     def disconnect(self) -> None:
@@ -126,9 +127,9 @@ class KeyValueEngine(RecordEngine, ABC):
 
 
 class Tables(RecordStore):
-    """Keeps records in the five tables, through the six methods of an engine.
+    """Stores records in the five tables, through the six methods of an engine.
 
-    It is an object of its own, so that none of its names can collide with those of a user's engine.
+    It is a separate object, so that none of its names can collide with those of a user's engine.
     """
 
     _name: str
@@ -156,7 +157,8 @@ class Tables(RecordStore):
                 self.spaces = Spaces(
                     {_SPACE.unpack(key)[0]: SpaceCount(*_COUNT.unpack(row)) for key, row in rows}
                 )
-                # The last process may have died before a sync, and what can be read counts as durable.
+                # The last process may have died before a sync, and everything readable after an open must be
+                # durable.
                 self._engine.flush()
                 self._files.sync_directory(directory)
                 sync_way_to(self._files, directory)
@@ -201,7 +203,7 @@ class Tables(RecordStore):
                 yield self._fetch_one(read, digest)
 
     def _record_reader(self) -> AbstractContextManager[RecordReader]:
-        """Gives a function that reads records by digest. Nothing is written while it is in use."""
+        """Provide a function that reads records by digest. Nothing is written while it is in use."""
         return nullcontext(lambda digest: self._engine.read(RECORDS + digest))
 
     def _fetch_one(self, read: RecordReader, digest: bytes) -> Record | Unreadable | None:
@@ -323,7 +325,7 @@ class Tables(RecordStore):
             raise OSError(errno.EIO, self._error_text(error)) from error
 
     def _is_full(self, size: int) -> bool:
-        """Whether there is no room for ``size`` bytes and the pages around them."""
+        """Whether the disk lacks space for ``size`` bytes plus the store's page overhead."""
         try:
             return self._files.free_bytes(self._directory) < 2 * size + _MARGIN_BYTES
         except OSError:

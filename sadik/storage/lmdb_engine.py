@@ -2,10 +2,10 @@
 
 Each table of ``KeyValueEngine`` is a database of LMDB, and each write is one transaction.
 
-Durability. With ``sync_commits`` (the default) every call is durable when it returns, at the price of two
-waits for the disk. Without it a commit only reaches the operating system, as LMDB's MDB_NOSYNC: the death of
-the process loses nothing, syncs run elsewhere, but LMDB reuses pages, so **a power cut after unsynced commits
-may damage what was synced before**. Only the log engine gives both speed and safety.
+Durability. With ``sync_commits`` (the default) every call is durable when it returns, at the cost of two
+fsyncs. Without it a commit only reaches the operating system, as with LMDB's MDB_NOSYNC, and syncs run on
+another thread. A crash of the process then loses nothing. But LMDB reuses pages, so **a power cut after
+unsynced commits may corrupt data that was synced before**. Only the log engine gives both speed and safety.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ A later transaction comes from a version of Sadik without that table, so the ope
 
 
 class LmdbEngine(KeyValueEngine):
-    """A storage engine that keeps its records in LMDB. ``open`` makes one."""
+    """A storage engine that keeps its records in LMDB. Create one with ``open``."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class LmdbEngine(KeyValueEngine):
         self._sync_commits = sync_commits
         self._map_bytes = map_bytes_first
         self._map_bytes_max = map_bytes_max
-        # Growing the map moves it, which must not happen under a sync that runs on another thread.
+        # Growing the map moves it, which must not happen during a sync on another thread.
         self._map_lock = Mutex()
         self._databases: dict[bytes, Any] = {}
 
@@ -142,8 +142,10 @@ class LmdbEngine(KeyValueEngine):
         self._environment.close()
 
     def statistics(self) -> Statistics:
-        found = super().statistics()
-        return replace(found, details={"map_bytes": self._map_bytes, "sync_commits": int(self._sync_commits)})
+        statistics = super().statistics()
+        return replace(
+            statistics, details={"map_bytes": self._map_bytes, "sync_commits": int(self._sync_commits)}
+        )
 
     def _transact(self, change: Callable[[Any], None]) -> None:
         """Run ``change`` in a write transaction. If the map is full, grow it and try again."""

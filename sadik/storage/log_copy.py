@@ -1,7 +1,8 @@
-"""Copies an engine into a log as of one moment, while the engine takes writes.
+"""Copies a point-in-time view of any engine into a log, while the engine accepts writes.
 
-A walk copies the records in the order of their digests. A write to a key ahead of the walk first copies the
-old record, and the walk leaves that key out. So all backups have one format, whatever the engine.
+This gives all backups the log's format, whatever the engine (``features/backups/copies.py``). The copy scans
+the records in the order of their digests, and uses copy-on-write: a write to a key that the scan has not
+reached yet first copies the old record, and the scan then skips that key.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class LogCopy:
         self._changed.clear()
 
     def finish(self) -> tuple[Manifest, list[CheckpointFile]]:
-        """Make the log durable, and name its files. After ``detach`` this may run on another thread.
+        """Make the log durable, and list its files. After ``detach`` this may run on another thread.
 
         Raises:
             StorageError, OSError: The disk fails.
@@ -68,24 +69,26 @@ class LogCopy:
         return checkpoint.manifest(), checkpoint.files()
 
     def _copy_before_write(self, digests: Sequence[bytes]) -> None:
-        ahead = sorted({one for one in digests if one > self._copied_up_to and one not in self._changed})
+        ahead = sorted(
+            {digest for digest in digests if digest > self._copied_up_to and digest not in self._changed}
+        )
         if not ahead or self._error is not None:
             return
         self._changed.update(ahead)
         try:
             self._store(self._source.entries_with_garbage(ahead))
         except SadikError as error:
-            # The copy fails, and the client's write goes on.
+            # Fail the copy at its next step, and let the client's write continue.
             self._error = error
 
     def _store(self, entries: Iterable[Entry]) -> None:
-        plain: defaultdict[int, list[tuple[bytes, bytes, bytes]]] = defaultdict(list)
+        unflagged: defaultdict[int, list[tuple[bytes, bytes, bytes]]] = defaultdict(list)
         for digest, space, flags, name, value in entries:
             if value is None:
                 raise CorruptRecord(f"the record {digest.hex()} cannot be read")
             if flags:
                 self._target.put(digest, name, value, space, flags)
             else:
-                plain[space].append((digest, name, value))
-        for space, items in plain.items():
+                unflagged[space].append((digest, name, value))
+        for space, items in unflagged.items():
             self._target.put_many(items, space)

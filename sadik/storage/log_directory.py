@@ -15,10 +15,10 @@ from sadik.storage.segment_file import replace_file, segment_number
 
 FORMAT_FILE: Final = "FORMAT"
 FORMAT_VERSION: Final = 3
-"""The format of the directory, which keeps older programs out.
+"""The format version of the directory, which keeps older programs out.
 
-A program of format 2 would take the space of a bucket's elements for a newer space of that bucket, and empty
-it. One of format 1 would delete files that the manifest requires.
+A program of format 2 would mistake the space of a bucket's elements for a newer space of that bucket, and
+empty the bucket. One of format 1 would delete files that the manifest requires.
 """
 _MANIFEST_VERSION: Final = 2
 _FORMAT_WORD: Final = b"sadik log engine "
@@ -41,12 +41,12 @@ def lock_directory(files: Files, directory: str) -> Lock:
 
 
 def sync_way_to(files: Files, directory: str) -> None:
-    """Make the name of a directory durable, and the names of all directories above it. Raises OSError."""
-    above = directory.rstrip("/")
-    while above not in ("", ".", "/"):
-        above = posixpath.dirname(above)
+    """Sync all parent directories, so that the path to a directory is durable. Raises OSError."""
+    parent = directory.rstrip("/")
+    while parent not in ("", ".", "/"):
+        parent = posixpath.dirname(parent)
         with suppress(PermissionError):
-            files.sync_directory(above or ".")
+            files.sync_directory(parent or ".")
 
 
 def recover(log: Log) -> LogRecovery:
@@ -64,7 +64,7 @@ def recover(log: Log) -> LogRecovery:
         segments = [name for name in files.names(directory) if segment_number(name) is not None]
     except OSError as error:
         raise StorageError(f"{directory} cannot be opened: {error}") from error
-    # The manifest is written before the FORMAT file, so its absence means a loss.
+    # The manifest is written before the FORMAT file, so a missing manifest has been lost.
     lost = manifest is None and (version >= _MANIFEST_VERSION or (version == 0 and bool(segments)))
     recovery = LogRecovery(log, manifest, lost)
     recovery.run()
@@ -92,13 +92,13 @@ def _read_format(files: Files, directory: str) -> int:
         return 0
     file = files.open(path)
     try:
-        words = file.read_at(256, 0)
+        content = file.read_at(256, 0)
     finally:
         file.close()
-    if not words:
+    if not content:
         return 0
-    version = words.removeprefix(_FORMAT_WORD).strip()
-    if not words.startswith(_FORMAT_WORD) or not version.isdigit():
+    version = content.removeprefix(_FORMAT_WORD).strip()
+    if not content.startswith(_FORMAT_WORD) or not version.isdigit():
         raise WrongFormat(f"{path} is not that of a log")
     if int(version) > FORMAT_VERSION:
         raise WrongFormat(f"{path}: version {int(version)}, this one reads up to {FORMAT_VERSION}")

@@ -1,8 +1,9 @@
 """The log engine: one append-only log of segments, an index in memory, reads through memory maps.
 
-A write encodes its records, appends them by one ``pwrite``, and updates the index. A read is one native call
-that finds, checks and copies the record. ``appending.py``, ``recovery.py`` and ``compaction.py`` have the
-parts, and ``docs/inside/segment-format.md`` has the bytes.
+A write encodes its records, appends them with one ``pwrite``, and updates the index. A read is one native
+call that finds, checks and copies the record. This module is the facade: the work is done in
+``appending.py``, ``recovery.py`` and ``compaction.py``, on the shared state in ``log_files.py``.
+``docs/inside/segment-format.md`` specifies the files.
 
 Every record has a rising sequence number, which is also its ticket. Of two records of a key, the one with the
 greater number wins.
@@ -59,7 +60,7 @@ _new_tuple: Final = tuple.__new__
 
 
 class LogEngine:
-    """The default engine; see ``Engine`` for what its methods promise. Made by ``open``.
+    """The default engine, created by ``open``. ``Engine`` documents the contract of its methods.
 
     Attributes:
         cold_reads: Lets a node keep disk reads off its event loop. Every read may then raise ``ColdRead``.
@@ -91,10 +92,11 @@ class LogEngine:
         segment_bytes_max: int = SEGMENT_BYTES_MAX,
         reserve_bytes: int | None = None,
     ) -> LogEngine:
-        """Open a directory, making it when it is not there. Everything readable is durable afterwards.
+        """Open a directory, creating it if necessary. Everything readable is durable afterwards.
 
         Args:
-            partitions: Tables of the index, a power of two; may differ from the last time.
+            partitions: The number of hash tables in the index, a power of two. It may differ from the last
+                open.
             segment_bytes_max: From 4096, below 4 GiB.
             reserve_bytes: The disk space to keep free for compaction. None takes a sixteenth of the log and
                 the free space together, and at most three segments.
@@ -144,7 +146,7 @@ class LogEngine:
         )
 
     def _start(self) -> None:
-        """Make the unproven tails that recovery has found durable, by copying them into a new segment."""
+        """Finish recovery: copy the tails that may not have been synced into a new segment, and sync."""
         log = self._log
         try:
             self._maintenance.sync_steps()
@@ -153,10 +155,11 @@ class LogEngine:
             raise
         for _ in self._maintenance.copy_tails():
             pass
-        # The head of a step must keep its number, so it stays in the manifest alone.
-        for known in [it for it in log.system.values() if it.name != HEAD_NAME]:
-            # Values that only the manifest has return to the log if there is room. A value in doubt does not,
-            # because it would then look new.
+        # The head record of a step must keep its sequence number, so it is not rewritten and stays only in
+        # the manifest.
+        for known in [entry for entry in log.system.values() if entry.name != HEAD_NAME]:
+            # Values that only the manifest has are written to the log again if there is space. An unverified
+            # value is not, because it would then look new.
             if known.handle == NOWHERE and known.value is not None and not log.system_doubt_below:
                 with suppress(StorageFull):
                     self.system_put(known.name, known.value)
@@ -195,12 +198,12 @@ class LogEngine:
     # Reading
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
-        found = self._keydir.read_batch(count, digests, bytes_max)
+        result = self._keydir.read_batch(count, digests, bytes_max)
         if self.cold_reads.missing is not None:
             self.cold_reads.raise_missing()
-        if _has_error(status := found.status) and inspect_failed(self._log, status, digests):
+        if _has_error(status := result.status) and inspect_failed(self._log, status, digests):
             return self.read_batch(count, digests, bytes_max)
-        return found
+        return result
 
     def get(self, digest: Buffer) -> bytes | None:
         try:
@@ -218,18 +221,18 @@ class LogEngine:
             return [self.get(digest) for digest in digests]
 
     def entries(self, digests: bytes, bytes_max: int = VALUE_BYTES_MAX) -> list[Entry]:
-        found = self._keydir.entries(digests, bytes_max)
+        rows = self._keydir.entries(digests, bytes_max)
         self.cold_reads.raise_missing()
-        return [_new_tuple(Entry, row) for row in found]
+        return [_new_tuple(Entry, row) for row in rows]
 
     def scan(
         self, after: bytes, stop: bytes, count: int, bytes_max: int = VALUE_BYTES_MAX, space: int = 0
     ) -> list[Entry]:
-        found = self._keydir.scan(after, stop, count, bytes_max, space)
+        rows = self._keydir.scan(after, stop, count, bytes_max, space)
         self.cold_reads.raise_missing()
-        if found and any(inspect(self._log, row[0]) for row in found if row[4] is None):
+        if rows and any(inspect(self._log, row[0]) for row in rows if row[4] is None):
             return self.scan(after, stop, count, bytes_max, space)
-        return [_new_tuple(Entry, row) for row in found]
+        return [_new_tuple(Entry, row) for row in rows]
 
     def scan_packed(
         self,
@@ -240,9 +243,9 @@ class LogEngine:
         without: Collection[int] = (),
         dead: bool | None = None,
     ) -> PackedScan:
-        found = self._keydir.scan_packed(after, stop, count, bytes_max, without, dead)
+        page = self._keydir.scan_packed(after, stop, count, bytes_max, without, dead)
         self.cold_reads.raise_missing()
-        return _new_tuple(PackedScan, found)
+        return _new_tuple(PackedScan, page)
 
     def keys_after(self, after: bytes, count: int) -> list[tuple[bytes, int]]:
         """The next digests in order with their spaces, from the index alone. An unknown space is 0."""
@@ -261,11 +264,11 @@ class LogEngine:
     def _read_again(self, digest: Buffer) -> bytes | None:
         if inspect(self._log, bytes(digest)):
             return self.get(digest)
-        found = self._keydir.find(digest)
-        if found is None or found.seq < self._keydir.doubt_below:
+        location = self._keydir.find(digest)
+        if location is None or location.seq < self._keydir.doubt_below:
             raise CorruptRecord("a newer record of this key may lie in an unreadable region")
-        number = self._log.segments[found.segment].number
-        raise CorruptRecord(f"segment {number}, offset {found.offset}: the record is unreadable")
+        number = self._log.segments[location.segment].number
+        raise CorruptRecord(f"segment {number}, offset {location.offset}: the record is unreadable")
 
     # Writing
 
@@ -310,8 +313,8 @@ class LogEngine:
 
     def remove_many(self, digests: Sequence[bytes]) -> int:
         wanted = several(digests, "digests")
-        gone = list(wanted) if self._keydir.doubt_below else self._keydir.present(wanted)
-        return self._appender.write_removals(gone) if gone else self._log.seq_next - 1
+        to_remove = list(wanted) if self._keydir.doubt_below else self._keydir.present(wanted)
+        return self._appender.write_removals(to_remove) if to_remove else self._log.seq_next - 1
 
     # System table
 
@@ -320,11 +323,13 @@ class LogEngine:
 
     def system_items(self) -> Iterator[tuple[bytes, bytes]]:
         self._check_open()
-        doubt = self._log.system_doubt_below
+        unverified_below = self._log.system_doubt_below
         known = self._log.system.values()
-        if any(found.value is None or found.seq < doubt for found in known) or (doubt and not known):
+        if any(entry.value is None or entry.seq < unverified_below for entry in known) or (
+            unverified_below and not known
+        ):
             raise CorruptRecord("a system value is unreadable, or may be older than one that is")
-        items = [(found.name, found.value) for found in self._log.system.values() if found.value]
+        items = [(entry.name, entry.value) for entry in self._log.system.values() if entry.value]
         return iter(sorted((name, value) for name, value in items if name not in (ACCEPTED_LOSS, HEAD_NAME)))
 
     # Spaces
@@ -359,11 +364,11 @@ class LogEngine:
 
     @property
     def damages(self) -> list[Damage]:
-        """The first unreadable places found since the open, in the order they were found."""
+        """The first unreadable regions found since the open, in the order they were found."""
         return list(self._log.damages)
 
     def accept_loss(self) -> int:
-        """Give up the unreadable regions. The decision lasts over a restart if the disk has room for it."""
+        """Give up the unreadable regions. The decision is persisted if the disk has space for it."""
         log = self._log
         with suppress(StorageFull):
             for digest in [digest for digest, known in log.system.items() if known.value is None]:
@@ -487,7 +492,7 @@ class LogEngine:
         self._appender.close()
         log.sealing.clear()
         log.writers.clear()
-        # Reads end too. The maps go with the index.
+        # Make reads fail, too. Dropping the index releases the memory maps.
         self._read = _closed_read
         self._keydir = log.index = cast(keydir.Keydir, ClosedIndex())
         log.segments.clear()

@@ -1,10 +1,14 @@
 """The state of an open log: its segments, their writers, and the syncs that are due.
 
 ``Log`` is the state that the engine, recovery and compaction share. ``SegmentWriter`` appends to one new
-segment; nobody ever appends to a segment of an earlier run.
+segment. A segment of an earlier *run*, that is, from before the last open, is never appended to.
 
-A *sync round* makes all writes durable that came before its start. Code that needs its data on disk notes
-``Log.next_round()``, and waits until ``Log.finished_rounds`` has reached that number.
+A *sync round* is one group commit: it makes all writes durable that came before its start. Code that needs
+its data on disk notes ``Log.next_round()``, and waits until ``Log.finished_rounds`` has reached that number.
+
+A *sync mark* is a record that says up to which offset its segment is durable. A segment is *sealed* once it
+is complete and durable, and has a footer. A *handle* is a segment's id in the index.
+``docs/inside/segment-format.md`` defines the other terms.
 
 This module is compiled (``log_files.pxd``).
 """
@@ -57,7 +61,7 @@ _logger = logging.getLogger("sadik.storage")
 DAMAGES_KEPT: Final = 1000
 SYSTEM_VALUE_BYTES_MAX: Final = 1 << 20
 NOWHERE: Final = -1
-"""Handle of a system value that is in no segment."""
+"""The handle of a system value that is in no segment, but only in the manifest."""
 WHOLE_STEP: Final = 1 << 62
 """A background job that yields this many bytes ends the current step."""
 NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -103,16 +107,17 @@ class Log:
         writers: The writers of all segments that are not sealed yet. Every sync round covers all of them. So
             a mark or footer in one segment proves that the headers of all earlier segments are durable.
         sealing: The writers that get no more records, and wait for their footer to be durable.
-        loose: Other files to sync.
-        losses: How often something was found unreadable or given up.
-        unknown: The unreadable regions that the open has found, also those whose loss is accepted.
-        foreign: The number of files without a readable header, and one more for a lost manifest.
-        system_doubt_below: Values of the system table with smaller numbers may be older than lost ones.
+        loose: Other files that the next sync round must cover.
+        losses: How often data was found unreadable or given up.
+        unknown: The unreadable regions that recovery has found, including those whose loss is accepted.
+        foreign: The number of files without a readable header, plus one for a lost manifest.
+        system_doubt_below: System values with smaller sequence numbers are unverified, because a newer
+            version may have been lost.
         manifest_doubt_below: The value of ``Manifest.doubt_below`` for the next manifest.
         manifest_due: The manifest on disk is out of date.
-        manifest_rounds: The last sync round that has left no manifest unwritten.
-        step_last: The number of the newest step, 0 when there is none.
-        steps_dropped: The ranges of steps that the open has dropped, as each head lists them.
+        manifest_rounds: The last sync round that has written its manifest, or needed none.
+        step_last: The sequence number of the newest step, 0 if there is none.
+        steps_dropped: The ranges of steps that recovery has dropped, encoded as in each step's head record.
     """
 
     def __init__(
@@ -127,9 +132,9 @@ class Log:
         self.cold_reads = ColdReads(
             # A program may bring a ``Files`` of its own that lacks the attribute.
             getattr(files, "page_cache", None),
-            lambda: [made.residency for made in self.segments.values()],
+            lambda: [member.residency for member in self.segments.values()],
             lambda digests: self.index.check_cached(digests),
-            lambda: [made.path for made in list(self.segments.values())],
+            lambda: [member.path for member in list(self.segments.values())],
         )
         self.system: dict[bytes, SystemValue] = {}
         self.run = int.from_bytes(entropy.random_bytes(4), "little")
@@ -163,22 +168,22 @@ class Log:
         return f"{self.directory}/{name}"
 
     def free_bytes(self, unknown: int) -> int:
-        """Bytes that may still be written; ``unknown`` where the file system does not say."""
+        """Return the free disk space, or ``unknown`` if the file system does not report it."""
         try:
             return self.files.free_bytes(self.directory)
         except OSError:
             return unknown
 
-    def damage(self, found: Damage, *, records: int = 1) -> None:
-        """Count and log a damage. Only the first ``DAMAGES_KEPT`` are kept in detail."""
-        if all(known.segment != found.segment for known in self.damages):
-            name = segment_name(found.segment) if found.segment else MANIFEST_FILE
-            _logger.warning("%s: %s", self.path(name), found.reason)
+    def damage(self, damage: Damage, *, records: int = 1) -> None:
+        """Count and log an unreadable region. Only the first ``DAMAGES_KEPT`` are kept in detail."""
+        if all(known.segment != damage.segment for known in self.damages):
+            name = segment_name(damage.segment) if damage.segment else MANIFEST_FILE
+            _logger.warning("%s: %s", self.path(name), damage.reason)
         self.losses += 1
         self.corrupt_records += records
-        self.corrupt_bytes += found.bytes
+        self.corrupt_bytes += damage.bytes
         if len(self.damages) < DAMAGES_KEPT:
-            self.damages.append(found)
+            self.damages.append(damage)
 
     # Sync rounds
 
@@ -200,7 +205,7 @@ class Log:
         self.begun_rounds += 1
         files = self.files
         manifest = self._manifest = self.manifest() if self.manifest_due else None
-        # A write replaces the object of its value, so the sync thread may read these.
+        # A write replaces a ``SystemValue`` instead of changing it, so the sync thread may read these.
         system = list(self.system.values()) if manifest is not None else []
         self.manifest_due = False
 
@@ -224,16 +229,16 @@ class Log:
     def manifest(self) -> Manifest:
         """The manifest for the end of the sync round that is beginning, without the system table."""
         for writer in self.writers:
-            made = writer.segment
-            made.proven = made.end if made.seq_after else writer.pending
+            written = writer.segment
+            written.proven = written.end if written.seq_after else writer.pending
         return Manifest(
             self.manifest_generation + 1,
             self.number_next,
             self.run,
             self.manifest_doubt_below,
             [
-                ListedSegment(made.header, made.proven, made.seq_after)
-                for made in sorted(self.segments.values(), key=number_of)
+                ListedSegment(member.header, member.proven, member.seq_after)
+                for member in sorted(self.segments.values(), key=number_of)
             ],
             [],
             whole=not self.system_doubt_below,
@@ -241,8 +246,12 @@ class Log:
 
     def write_manifest(self, manifest: Manifest, system: Collection[SystemValue]) -> None:
         """Write a manifest with the system table, on any thread. After an OSError the old one stays valid."""
-        listed = [ListedValue(it.seq, it.name, it.value) for it in system if it.name and it.value is not None]
-        whole = manifest.whole and all(it.value is not None for it in system)
+        listed = [
+            ListedValue(entry.seq, entry.name, entry.value)
+            for entry in system
+            if entry.name and entry.value is not None
+        ]
+        whole = manifest.whole and all(entry.value is not None for entry in system)
         if not manifest._replace(system=listed, whole=whole).write(self.files, self.directory):
             self.manifest_due = True
         self.manifest_generation = manifest.generation
@@ -279,7 +288,7 @@ class Log:
         view = file.map(max(room, 1))
         residency = Residency(self.cold_reads, view)
         handle = self.index.attach(view, header.salt, size, residency)
-        made = Segment(
+        attached = Segment(
             path=file.path,
             header=header,
             codec=segment.Codec(header.salt),
@@ -288,18 +297,18 @@ class Log:
             end=size,
             size=size,
         )
-        self.segments[handle] = made
+        self.segments[handle] = attached
         if len(self.segments) == 1:
             # A new log had no file to test when its node started.
             self.cold_reads.check_probe()
-        return made
+        return attached
 
-    def end_of(self, made: Segment) -> int:
+    def end_of(self, source: Segment) -> int:
         """The end of a segment's records, also while it is being written."""
-        return next((writer.tail for writer in self.writers if writer.segment is made), made.end)
+        return next((writer.tail for writer in self.writers if writer.segment is source), source.end)
 
     def delete(self, victim: Segment) -> None:
-        """Remove a segment that no key points to, its snapshot first.
+        """Remove a segment that no key points to, and before that its index snapshot.
 
         Raises:
             OSError: The segment could not be removed.
@@ -327,13 +336,13 @@ class Log:
         self.losses += self.index.doubt_below > 0
         self.index.doubt_below = self.system_doubt_below = 0
         self.manifest_due = True
-        for made in self.segments.values():
-            if made.holes:
-                made.holes, made.accepted = False, True
+        for member in self.segments.values():
+            if member.holes:
+                member.holes, member.accepted = False, True
         if self.manifest_doubt_below:
             self.manifest_doubt_below = 0
             self.foreign -= 1
-        attached = {made.number for made in self.segments.values()}
+        attached = {member.number for member in self.segments.values()}
         for number in {region.segment for region in self.unknown if region.segment} - attached:
             with suppress(OSError):
                 self.files.remove(self.path(segment_name(number)))
@@ -374,23 +383,23 @@ def system_digest(name: bytes) -> bytes:
     return hashlib.blake2b(name, digest_size=16).digest()
 
 
-def read_system(made: Segment, reader: SpanReader, found: SystemValue) -> tuple[bytes, bytes | None]:
+def read_system(source: Segment, reader: SpanReader, entry: SystemValue) -> tuple[bytes, bytes | None]:
     """Name and value of a system record; value None when it is unreadable."""
     try:
-        record = made.codec.decode(reader.read(found.offset, found.length), found.offset, found.offset)
+        record = source.codec.decode(reader.read(entry.offset, entry.length), entry.offset, entry.offset)
     except CorruptRecord:
         return b"", None
     return record.name, record.value
 
 
 def until_cached(source: Segment, offset: int) -> Iterator[int]:
-    """End the steps of a background job until the page cache has the next part of a sealed segment."""
+    """Yield from a background job until the page cache has the next part of a sealed segment."""
     while not source.residency.read_ahead(offset, source.end):
         yield WHOLE_STEP
 
 
-def number_of(found: Segment) -> int:
-    return found.number
+def number_of(source: Segment) -> int:
+    return source.number
 
 
 def system_flags(value: bytes) -> int:
@@ -407,7 +416,7 @@ def close_quietly(file: File) -> None:
 
 
 class LogTail:
-    """The place of the next record. ``SegmentWriter`` explains the attributes."""
+    """The position at which the next record is written. ``SegmentWriter`` explains the attributes."""
 
     def __init__(self, codec: segment.Codec, handle: int, write_at: Callable[[Buffer, int], int]) -> None:
         self.codec, self.handle, self.write_at = codec, handle, write_at
@@ -418,19 +427,21 @@ class SegmentWriter(LogTail):
     """Appends to one segment that it created.
 
     Attributes:
-        tail: Where the next record goes.
+        tail: The offset of the next record.
         synced: The offset up to which the file is durable.
-        idle_end: The end of the last mark that has no unsynced record before it.
-        limit: A write that ends beyond this offset must first check the room in the segment and on the disk.
-        look_due: A sync has finished since the last write.
+        pending: The offset up to which the current sync round will make it durable.
+        room: The segment's capacity in bytes, which is the size of its memory map.
+        idle_end: The end of the last sync mark that has no unsynced record before it.
+        limit: A write that ends beyond this offset must first check the space in the segment and on the disk.
+        look_due: A sync has finished since the last write, so the next write checks the free disk space.
         write_at: ``File.write_at`` of this file.
     """
 
-    def __init__(self, log: Log, file: File, made: Segment, room: int) -> None:
-        super().__init__(made.codec, made.handle, file.write_at)
+    def __init__(self, log: Log, file: File, target: Segment, room: int) -> None:
+        super().__init__(target.codec, target.handle, file.write_at)
         self.log = log
         self.file = file
-        self.segment = made
+        self.segment = target
         self.room = room
         self.synced = self.idle_end = 0
         self.pending = 0
@@ -463,7 +474,7 @@ class SegmentWriter(LogTail):
             # The number is used up, even when the file cannot be removed again below.
             log.number_next = number + 1
             write_whole(file, header.encode() * 2, 0)
-            made = log.attach(file, header, room=room, size=DATA_START)
+            target = log.attach(file, header, room=room, size=DATA_START)
         except (OSError, ValueError) as error:
             if file is not None:
                 close_quietly(file)
@@ -474,7 +485,7 @@ class SegmentWriter(LogTail):
                 raise StorageFull(f"no room for a new segment: {error}") from error
             raise StorageError(f"cannot make a new segment: {error}") from error
         log.directory_changed = log.manifest_due = True
-        writer = cls(log, file, made, room)
+        writer = cls(log, file, target, room)
         log.writers.append(writer)
         return writer
 
@@ -482,20 +493,20 @@ class SegmentWriter(LogTail):
         """Write ``data`` at the tail, whole or not at all. The caller updates the index and moves the tail.
 
         Raises:
-            StorageFull, StorageError: Rolled back; the next try may succeed.
-            StorageFailed: The roll-back failed: part of it may be there.
+            StorageFull, StorageError: The write was rolled back, and a retry may succeed.
+            StorageFailed: The rollback failed, so a part of the data may be in the file.
         """
         try:
             write_whole(self.file, data, self.tail)
         except OSError as error:
             raise self.roll_back(error) from error
 
-    def finish(self, data: bytes, taken: int) -> None:
+    def finish(self, data: bytes, written: int) -> None:
         """Write the rest of ``data`` after a short write at the tail. Raises OSError."""
-        write_whole(self.file, data[taken:], self.tail + taken)
+        write_whole(self.file, data[written:], self.tail + written)
 
     def roll_back(self, error: OSError) -> StorageError:
-        """Cut a failed write off the file. Returns the error that the caller should raise."""
+        """Truncate the file to undo a failed write. Returns the error that the caller should raise."""
         try:
             self.file.truncate(self.tail)
         except OSError as second:
@@ -524,15 +535,15 @@ class SegmentWriter(LogTail):
     def write_footer(self) -> None:
         """Append the footer, once all records are durable. On a full disk the footer is left out."""
         self.footed = True
-        made = self.segment
+        finished = self.segment
         if self.tail + FOOTER_BYTES > SEGMENT_BYTES_LIMIT:
             return
-        footer = Footer(made.header, made.records, made.seq_min, made.seq_max)
+        footer = Footer(finished.header, finished.records, finished.seq_min, finished.seq_max)
         data = encode_footer(self.codec, self.tail, self.log.seq_next, footer)
         with suppress(StorageError):
             self.append(data)
             self.tail += FOOTER_BYTES
-            made.size = self.tail
+            finished.size = self.tail
 
 
 class NoSegment(LogTail):

@@ -1,4 +1,4 @@
-"""Notices that an engine has lost data. A node asks after each read.
+"""Detects that an engine has lost data, cheaply enough for a node to check after each read.
 
 This module is compiled (``losses.pxd``).
 """
@@ -19,6 +19,7 @@ class LossWatch:
         self.accept()
 
     def has_news(self) -> bool:
+        """Whether the engine has lost data since the latest ``accept``."""
         return (self._engine.losses if self._log is None else self._log.losses) != self._known
 
     def accept(self) -> None:
