@@ -1,7 +1,8 @@
-"""The node or the term that takes the requests of each partition of one exact bucket.
+"""The routing table of one strongly consistent bucket, which ``bucket.py`` maintains.
 
-A replica knows the owner from its role. Any other node guesses a replica, which passes the request on.
-A change of owners moves few partitions at a time, so only their routes are computed again.
+A partition's *route* is the open term of this node that runs its requests, or the node to forward them to. A
+replica knows the leader from its role. Any other node guesses a replica, which forwards the request to the
+leader. A leader change affects few partitions at a time, so only their routes are recomputed.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from sadik.features.consistent.term import Term
 from sadik.ids import NodeId
 
 _AVOID_NS: Final = 3_000_000_000
-"""A replica that has found no owner is avoided for this long. It says so again with its chores."""
+"""A replica that has reported no leader is avoided for this long. It repeats the report periodically."""
 
 PartitionRoute = Term | NodeId | None
 """The route of a partition's requests: an open term of this node, another node, or none yet."""
@@ -49,16 +50,17 @@ class Places:
         self._guessed = self._known
         self._stale: set[int] = set()
         self._has_news = False
-        # By replica: its partitions of which this node is no replica, and its state at the last guess.
+        # By replica: its partitions that this node does not hold, and its (serves, degraded) at the last
+        # guess.
         self._foreign: dict[NodeId, list[int]] = {}
         self._states: dict[NodeId, tuple[bool, bool]] = {}
-        # By partition, a replica that knows the owner.
+        # By partition, a replica that knows the leader.
         self._via: dict[int, NodeId] = {}
         # By replica: until when it is avoided in each partition.
         self._avoided: dict[NodeId, dict[int, int]] = {}
 
     def current(self, is_passed: bool) -> list[PartitionRoute]:
-        """The routes by partition, with guesses unless the request ``is_passed`` from another node."""
+        """Return the route of each partition, without guesses for a forwarded request (``is_passed``)."""
         if self._has_news:
             self._find_outdated_guesses()
         if self._stale:
@@ -66,7 +68,7 @@ class Places:
         return self._known if is_passed else self._guessed
 
     def on_layout(self) -> None:
-        """The wanted replicas have changed."""
+        """Invalidate all routes, because the layout has changed the replicas."""
         self._foreign = {}
         for partition, wanted in enumerate(self._bucket.wanted):
             for node in () if self._bucket.me in wanted else wanted:
@@ -75,13 +77,13 @@ class Places:
         self._has_news = True
 
     def on_change(self, partitions: Iterable[int]) -> None:
-        """The roles in some partitions have changed, and perhaps the state of a node."""
+        """Invalidate the routes of partitions whose roles have changed, and recheck the nodes' states."""
         self._stale.update(partitions)
         self._has_news = True
 
     def pass_by(self, partitions: Iterable[int], node: NodeId | None) -> list[int]:
-        """Name a replica that knows the owner of some partitions, or none. Returns those that change."""
-        changed = [one for one in partitions if self._via.get(one) != node]
+        """Route partitions via a replica that knows the leader, or via none. Returns those that changed."""
+        changed = [partition for partition in partitions if self._via.get(partition) != node]
         for partition in changed:
             if node is None:
                 del self._via[partition]
@@ -91,14 +93,16 @@ class Places:
         return changed
 
     def avoid(self, node: NodeId, partitions: Collection[int], now_ns: int) -> None:
-        """Prefer other replicas in the partitions in which a node has found no owner."""
+        """Prefer other replicas for the partitions in which a node has reported no leader."""
         self._avoided.setdefault(node, {}).update(dict.fromkeys(partitions, now_ns + _AVOID_NS))
         self._stale.update(partitions)
 
     def end_avoidance(self, now_ns: int) -> bool:
-        """Use the replicas again whose time is over. Returns whether some are still avoided."""
+        """Drop the avoidances that have expired. Returns whether some replica is still avoided."""
         for node, times in list(self._avoided.items()):
-            left = self._avoided[node] = {one: at_ns for one, at_ns in times.items() if at_ns > now_ns}
+            left = self._avoided[node] = {
+                partition: at_ns for partition, at_ns in times.items() if at_ns > now_ns
+            }
             self._stale.update(times.keys() - left.keys())
             if not left:
                 del self._avoided[node]
@@ -114,24 +118,24 @@ class Places:
                 self._stale.update(partitions)
 
     def _refresh(self) -> None:
-        """Make new lists. An equal one stays the old object, because callers keep tables for it."""
+        """Recompute the stale routes. An unchanged list keeps its identity, which callers cache by."""
         roles, known, guessed = self._bucket.roles, self._known.copy(), self._guessed.copy()
         guesses: dict[object, NodeId | None] = {}
         for partition in self._stale:
             role = roles[partition]
-            place = known[partition] = None if role is None else _place_of(role)
-            if place is None:
-                place = self._via.get(partition)
-                if place is None or not self._serves(place):
-                    place = self._guess(partition, guesses) if role is None else None
-            guessed[partition] = place
+            route = known[partition] = None if role is None else _place_of(role)
+            if route is None:
+                route = self._via.get(partition)
+                if route is None or not self._serves(route):
+                    route = self._guess(partition, guesses) if role is None else None
+            guessed[partition] = route
         self._stale.clear()
         self._known = self._known if known == self._known else known
         self._guessed = self._guessed if guessed == self._guessed else guessed
         self.is_single = known[0] is not None and known.count(known[0]) == len(known)
 
     def _guess(self, partition: int, guesses: dict[object, NodeId | None]) -> NodeId | None:
-        """The best replica to ask. ``guesses`` has the earlier results, as many partitions are alike."""
+        """Return the best replica to forward to. ``guesses`` caches results, as many partitions are alike."""
         bucket, wanted = self._bucket, self._bucket.wanted[partition]
         if bucket.me in wanted:
             return None

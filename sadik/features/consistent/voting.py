@@ -1,12 +1,22 @@
-"""The rules that make one history of a partition, as pure functions.
+"""The safety rules of strongly consistent buckets, as pure functions.
 
-Each owner has a *ballot*, and numbers its writes by rising stamps. A replica always holds the owner's records
-as they were at one *position*, which is a ballot and a stamp. A position also names the *voters*, whose
-majority confirms writes. A new owner starts from a copy that a majority of its voters is not ahead of, so the
-copy has every confirmed write.
+The protocol gives each partition a single history. One replica is the leader, under a *ballot* (Raft's term,
+Paxos's proposal number), and orders its writes by increasing timestamps. A *position* in the history is a
+ballot and a timestamp. It also lists the *voters*, a majority of which must confirm each write.
 
-Source: Viewstamped Replication (Oki and Liskov, 1988) for the change of owners, and Raft (Ongaro and
-Ousterhout, 2014) for the change of voters. Different here: replicas keep no log, and compare their records.
+A replica is a leader (``term.py``), a follower (``following.py``) or a candidate (``election.py``), or has no
+role. ``bucket.py`` makes the transitions, and ``messages.py`` lists the messages.
+
+Invariants:
+
+- A replica that has *promised* a ballot accepts no writes under a lower one.
+- An intact copy holds exactly the records that the leader had at one position.
+- A new leader starts from a copy that a majority of that copy's voters is not ahead of, so the copy has every
+  confirmed write. Only the loss of data at a majority forces an exception (``last_resort``).
+- A replica that may have lost a promise or a write no longer counts as the same voter (``Voter``).
+
+Source: Viewstamped Replication (Oki and Liskov, 1988) for leader changes, and Raft (Ongaro and Ousterhout,
+2014) for changes of the voters. Different here: replicas keep no log, and compare their records instead.
 """
 
 from __future__ import annotations
@@ -18,17 +28,18 @@ from typing import Final, NamedTuple
 from sadik.ids import NodeId
 
 INCOMPLETE, DOUBTED, MIXED, SOUND = range(4)
-"""The conditions of a copy, the worst first.
+"""The conditions of a replica's copy of a partition, from worst to best.
 
-Only a sound copy is known to have exactly the records of its position. A mixed copy has lost none, but some
-are from a later position. A doubted copy may have lost some. An incomplete copy is being filled for the first
-time, or emptied.
+- ``INCOMPLETE``: The copy is being filled for the first time, or emptied.
+- ``DOUBTED``: It may have lost records.
+- ``MIXED``: It has lost no records, but some are from a later position.
+- ``SOUND``: It is intact, that is, known to have exactly the records of its position.
 """
 CONDITIONS: Final = ("incomplete", "doubted", "mixed", "sound")
 
 
 class Ballot(NamedTuple):
-    """The right of one run of a node to own partitions. The higher ballot wins."""
+    """A node's claim to lead partitions. The higher ballot wins. ``run`` differs after each restart."""
 
     number: int
     node: NodeId
@@ -39,14 +50,14 @@ NO_BALLOT: Final = Ballot(0, NodeId(""), 0)
 
 
 class Voter(NamedTuple):
-    """A replica. It gets a new ``incarnation`` when it may have forgotten a promise or a write."""
+    """A voting replica. It gets a new ``incarnation`` when it may have lost a promise or a write."""
 
     node: NodeId
     incarnation: int
 
 
 Voters = tuple[tuple[Voter, ...], ...]
-"""One set of voters, or the old and the new set while the replicas change."""
+"""One set of voters, or the old and the new set during a membership change (joint consensus)."""
 
 
 class Position(NamedTuple):
@@ -64,9 +75,9 @@ class Copy(NamedTuple):
     """One replica's state of a partition.
 
     Attributes:
-        promised: The replica takes no writes under a lower ballot.
-        changed: The records have not changed since this stamp.
-        owner: The node whose writes the replica takes now; empty if there is none.
+        promised: The replica accepts no writes under a lower ballot.
+        changed: The records have not changed since this timestamp.
+        owner: The leader whose writes the replica currently accepts; empty if there is none.
     """
 
     incarnation: int
@@ -79,37 +90,41 @@ class Copy(NamedTuple):
 
 def is_majority(voters: Voters, agreed: Collection[Voter]) -> bool:
     """Whether more than half of each set of voters has agreed."""
-    return bool(voters) and all(2 * sum(voter in agreed for voter in one) > len(one) for one in voters)
+    return bool(voters) and all(
+        2 * sum(voter in agreed for voter in voter_set) > len(voter_set) for voter_set in voters
+    )
 
 
 def nodes_of(voters: Voters) -> list[NodeId]:
-    return list(dict.fromkeys(voter.node for one in voters for voter in one))
+    return list(dict.fromkeys(voter.node for voter_set in voters for voter in voter_set))
 
 
 def source_of(copies: Mapping[NodeId, Copy], me: NodeId, worst: int = SOUND) -> NodeId | None:
-    """The replica whose copy surely has all confirmed writes; None if these replicas cannot tell.
+    """Return the replica whose copy must have all confirmed writes; None if these copies prove none.
 
     Args:
         worst: The worst condition that the copy may have.
     """
-    states = [(node, one.incarnation, one.position, one.condition >= worst) for node, one in copies.items()]
+    states = [
+        (node, copy.incarnation, copy.position, copy.condition >= worst) for node, copy in copies.items()
+    ]
     return _source_among(tuple(states), me)
 
 
 @lru_cache(maxsize=256)
 def _source_among(states: tuple[tuple[NodeId, int, Position, bool], ...], me: NodeId) -> NodeId | None:
-    """The partitions of one term have the same states, so an election asks the same hundreds of times."""
-    able = {node: position for node, _, position, is_able in states if is_able}
-    if not able:
+    """Compute ``source_of``, with a cache because hundreds of partitions of a term share their states."""
+    eligible = {node: position for node, _, position, is_able in states if is_able}
+    if not eligible:
         return None
-    source = max(able, key=lambda node: (able[node], node == me))
-    best = able[source]
+    source = max(eligible, key=lambda node: (eligible[node], node == me))
+    best = eligible[source]
     agreed = [Voter(node, incarnation) for node, incarnation, position, _ in states if position <= best]
     return source if is_majority(best.voters, agreed) else None
 
 
 def last_resort(copies: Mapping[NodeId, Copy], me: NodeId) -> NodeId:
-    """The best copy that is left, if all members have answered and ``source_of`` finds none.
+    """Choose the best remaining copy, when all members have replied and ``source_of`` finds none.
 
     A mixed copy that a majority is not ahead of has all confirmed writes. Without such a copy the partition
     is new, or a majority of its voters has lost data.
@@ -125,24 +140,30 @@ def last_resort(copies: Mapping[NodeId, Copy], me: NodeId) -> NodeId:
 def is_overtaken(own: Position, copies: Mapping[NodeId, Copy], me: NodeId) -> bool:
     """Return True if this node may remove its copy, which has the position ``own``.
 
-    The node must be no voter any more. A majority of the voters must have sound copies at that position, or
-    at a later one.
+    The node must no longer be a voter, and a majority of the voters must have intact copies at that position
+    or a later one.
     """
     sound = {node: copy for node, copy in copies.items() if copy.condition == SOUND and copy.position >= own}
     return any(
         me not in nodes_of(voters := copy.position.voters)
         and is_majority(
             voters,
-            [Voter(node, one.incarnation) for node, one in sound.items() if one.position.voters == voters],
+            [
+                Voter(node, other.incarnation)
+                for node, other in sound.items()
+                if other.position.voters == voters
+            ],
         )
         for copy in sound.values()
     )
 
 
-def is_unchanged(theirs: Position, base: Position, changed: int) -> bool:
-    """Whether a sound copy at ``theirs`` has the records of a copy that has passed through ``base``.
+def is_unchanged(position: Position, base: Position, changed: int) -> bool:
+    """Whether an intact copy at ``position`` equals a second copy that has passed through ``base``.
+
+    If so, it needs no state transfer.
 
     Args:
-        changed: The stamp of the last change in the second copy.
+        changed: The timestamp of the last change in the second copy.
     """
-    return theirs.ballot == base.ballot and changed <= theirs.stamp <= base.stamp
+    return position.ballot == base.ballot and changed <= position.stamp <= base.stamp
