@@ -3,10 +3,11 @@
 * An expired value becomes a tombstone with the same dot, so that a stale replica cannot resurrect the values
   that it replaced. If those have expired, too (``versions.ephemeral``), no tombstone is needed.
 * An expired value or a tombstone is kept while it hides an older sibling, which would otherwise reappear.
-* A value below its bucket's truncation timestamp (FLUSHDB) is removed.
-* A tombstone is purged once every replica has it (``Store.proven``), or after the horizon. A clock entry
-  without values is dropped when no other replica can hold what it covers. While a node is down, only
-  the tombstones outside ``Store.census`` are purged.
+* A value below its bucket's flush timestamp (FLUSHDB) is removed.
+* A tombstone is purged once a proof shows that every replica has it (``Store.proven``), or by age once it is
+  below the *horizon*. ``node/purging`` computes both. A clock entry without values is dropped when no other
+  replica can hold what it covers. While a node is down, only the tombstones outside ``Store.census`` (the
+  records that the absent node may hold) are purged.
 * A key with nothing left is removed from the engine.
 
 Expired keys are found by their deadlines (``Store.deadlines``), and tombstones by their flag
@@ -68,9 +69,9 @@ class Collector:
     """The garbage collector of one node. A feature with records of its own extends it (``hooks.py``).
 
     Attributes:
-        is_first_scan: The deadlines are incomplete until the next full scan ends.
-        is_scanning: The pages since ``begin_scan`` count as one scan.
-        reduced: The number of version sets that were pruned.
+        is_first_scan: ``Store.deadlines`` is incomplete until the next full scan ends.
+        is_scanning: A scan has begun with ``begin_scan``, and is still valid.
+        reduced: The number of version sets that were pruned, but not removed.
         expired: The number of keys whose TTL has elapsed.
         expiring: Keys with a TTL per bucket, as of the last full scan.
         sibling_keys, siblings_max: Keys with several live values in that scan, and the most values of one.
@@ -99,10 +100,11 @@ class Collector:
         return self._removed + self._tombstones.removed
 
     def has_cleared(self, since_ms: int) -> bool:
-        """Return True if all data that was hidden at ``since_ms`` is removed. The first call starts the work.
+        """Return True if all data that was deleted or expired at ``since_ms`` is removed.
 
-        Until then no replica may purge the tombstones of that time. It could recreate such a key, and the new
-        record would replace the one that hides the data.
+        The first call starts that work. Until it is done, no replica may purge the tombstones of that time.
+        Such a replica could recreate a deleted key, and the new record would replace the one that hides the
+        old data, such as the elements of a collection.
         """
         if self.is_first_scan or not self._tombstones.has_swept(since_ms):
             return False
@@ -135,7 +137,7 @@ class Collector:
             for entry, bucket in records
             if not bucket.is_exact and not self._can_skip(entry, bucket, now_ms)
         ]
-        self._write([(entry, left) for entry, left in pruned if left != entry.value], now_ms)
+        self._write([(entry, remaining) for entry, remaining in pruned if remaining != entry.value], now_ms)
 
     def walk_again(self) -> None:
         """Restart the first scan, because the digests of some keys have changed."""
@@ -199,8 +201,8 @@ class Collector:
             elif tombstone := self._tombstone_for(entry, decoded := versions.decode(stored), bucket, now_ms):
                 changed.append((entry, tombstone))
                 continue
-            elif (left := self._prune_set(bucket, entry.name, stored, decoded, now_ms)) != stored:
-                changed.append((entry, left))
+            elif (remaining := self._prune_set(bucket, entry.name, stored, decoded, now_ms)) != stored:
+                changed.append((entry, remaining))
             elif self._store.changes.has_listeners and 0 <= _expiry_of(entry, bucket) <= now_ms:
                 self._store.changes.tell_expired(entry.digest)
             waiting.append(entry)
@@ -226,8 +228,8 @@ class Collector:
 
     def _defer(self, digests: bytes, last: bytes, due_ms: int) -> bytes:
         """Defer the digests after ``last``, or all if it is empty, to the next step; returns the others."""
-        places = range(0, len(digests), DIGEST_BYTES)
-        stop = next((at + DIGEST_BYTES for at in places if last and digests.startswith(last, at)), 0)
+        offsets = range(0, len(digests), DIGEST_BYTES)
+        stop = next((at + DIGEST_BYTES for at in offsets if last and digests.startswith(last, at)), 0)
         count = (len(digests) - stop) // DIGEST_BYTES
         self._store.deadlines.add(count, digests[stop:], array("q", [due_ms] * count))
         return digests[:stop]
@@ -242,26 +244,26 @@ class Collector:
     def _write(self, changes: Changes, now_ms: int) -> Changes:
         """Store pruned version sets, and remove the empty ones. Returns the changes as they were applied."""
         changes = self._keep_recent_dots(changes, now_ms)
-        gone = [entry for entry, left in changes if not left]
+        gone = [entry for entry, remaining in changes if not remaining]
         self._store.remove(gone)
         self._removed += len(gone)
         self.expired += sum(
             [
-                _has_expired(entry.value or b"", now_ms) and not _has_expired(left, now_ms)
-                for entry, left in changes
+                _has_expired(entry.value or b"", now_ms) and not _has_expired(remaining, now_ms)
+                for entry, remaining in changes
                 if not entry.space & ELEMENTS
             ]
         )
-        changed = [self._record(entry, left, now_ms) for entry, left in changes if left]
-        # Sets of tombstones alone may use the room that a full disk keeps for deletes; in a batch with living
-        # values they could not.
+        changed = [self._record(entry, remaining, now_ms) for entry, remaining in changes if remaining]
+        # Commit version sets with only tombstones separately. They may use the space that a full disk
+        # reserves for deletes, which a batch with live values may not.
         dead: list[Record] = []
         living: list[Record] = []
         for record in changed:
             (dead if versions.is_dead(record.stored) else living).append(record)
         if dead:
             batch = self._store.batch_of(dead)
-            # These keys have had their deadlines.
+            # The deadlines of these keys have passed, so schedule no new ones.
             batch.due[:] = array("q", [-1] * len(dead))
             self._store.commit_batch(batch, dead)
         with suppress(StorageFull):
@@ -270,19 +272,20 @@ class Collector:
         return changes
 
     def _keep_recent_dots(self, changes: Changes, now_ms: int) -> Changes:
-        """Leave tombstones for values that have expired so soon that an update may be dated before them.
+        """Keep tombstones for expired values that are so recent that an update may get an older timestamp.
 
-        The update would be hidden at a replica that still has such a value.
+        Updates can be backdated (``Store.backdating``). Such an update would be hidden at a replica that
+        still has the expired value.
         """
         if self._store.horizon > stamp_at(now_ms + GRACE_MS + self._horizon_ms):
-            # The node is alone.
+            # The node is alone, so there is no other replica.
             return changes
         kept: list[tuple[Entry, bytes]] = []
-        for entry, left in changes:
+        for entry, remaining in changes:
             stored = entry.value or b""
-            until_ms = 0 if left else self._store.backdating.kept_until_ms(versions.stamp_max(stored))
+            until_ms = 0 if remaining else self._store.backdating.kept_until_ms(versions.stamp_max(stored))
             if until_ms <= now_ms or not 0 < versions.all_gone_at(stored) <= now_ms:
-                kept.append((entry, left))
+                kept.append((entry, remaining))
                 continue
             self._schedule([entry.digest], until_ms)
             if not versions.is_dead(stored):
@@ -330,23 +333,31 @@ class Collector:
         self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
     ) -> bytes:
         entries, values = decoded
-        oldest, past, aged = self._horizons(values, now_ms, by_age)
-        limits = {"floor": bucket.floor, "now_ms": now_ms, "tombstone_horizon": oldest, "entry_horizon": past}
+        tombstones, clocks, aged = self._horizons(values, now_ms, by_age)
+        limits = {
+            "floor": bucket.floor,
+            "now_ms": now_ms,
+            "tombstone_horizon": tombstones,
+            "entry_horizon": clocks,
+        }
         if typed.is_typed(stored):
             return pruning.prune_key(stored, entries, values, **limits, fold_horizon=aged)
         return collect(stored, entries, values, **limits, lww=bucket.properties.lww)
 
     def _horizons(self, values: Sequence[versions.Value], now_ms: int, by_age: bool) -> tuple[int, int, int]:
-        """Return the horizons of a key's tombstones and clock entries, and the horizon without a proof."""
-        old = stamp_at(max(0, now_ms - self._horizon_ms))
-        past = old if by_age else self._store.horizon
-        aged, proven = min(old, past), self._store.proven
+        """Return the timestamps below which a key's garbage may be purged.
+
+        They are for its tombstones, for its clock entries, and for purging by age alone, without a proof.
+        """
+        by_age_only = stamp_at(max(0, now_ms - self._horizon_ms))
+        horizon = by_age_only if by_age else self._store.horizon
+        aged, proven = min(by_age_only, horizon), self._store.proven
         if proven and max(map(pruning.proof_needed, values), default=0) >= proven:
             proven = 0
-        return max(aged, proven), max(past, proven), aged
+        return max(aged, proven), max(horizon, proven), aged
 
-    def _record(self, entry: Entry, left: bytes, now_ms: int) -> Record:
-        """The record that replaces an entry by ``left``.
+    def _record(self, entry: Entry, remaining: bytes, now_ms: int) -> Record:
+        """Build the record that replaces an entry's version set by ``remaining``.
 
         It is made from the scanned entry, because a second read might exceed the read limit.
         """
@@ -357,7 +368,7 @@ class Collector:
             key=entry.name[cut + 2 :],
             name=entry.name,
             digest=entry.digest,
-            stored=left,
+            stored=remaining,
             base=entry.value or b"",
             readable=True,
             floor=bucket.floor,

@@ -1,4 +1,6 @@
-"""Finds the few dead records of a page that a sweep must look at. Most tombstones are too young to go.
+"""The filter of the tombstone sweep (``sweeping.py``): picks the few dead records that need a closer look.
+
+A record is *dead* if it has only tombstones. Most of them are too young to be purged.
 
 This module is compiled (``sifting.pxd``).
 """
@@ -20,10 +22,14 @@ def sift(
     exact: set[bytes],
     hiding: set[bytes],
 ) -> bytes:
-    """The digests of the records below ``proven``, of those in exact buckets, and of keys with elements.
+    """Return the packed digests of the records in a page that the sweep must examine.
+
+    These are the records below the timestamp ``proven``, all records of strongly consistent buckets, and dead
+    keys that still have elements.
 
     Args:
-        exact, hiding: The exact buckets, and those whose dead keys may hide elements.
+        exact: The strongly consistent buckets.
+        hiding: The buckets whose dead keys may hide elements.
     """
     digests, names, values, scan = bytes(page.digests), bytes(page.names), bytes(page.values), engine.scan
     name_lengths = memoryview(page.name_lengths).cast("I").tolist()

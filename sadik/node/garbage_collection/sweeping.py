@@ -1,4 +1,8 @@
-"""Purges tombstones. It scans only the records that the engine has flagged dead, so it needs no queue."""
+"""The tombstone sweep: removes the tombstones that a proof (``node/purging``) allows to be purged.
+
+``collector.py`` runs it a page at a time. A sweep scans only the records that the engine has flagged as
+*dead*, which have nothing but tombstones, so it needs no queue.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +23,9 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 _EXACT_INTERVAL_NS: Final = 60_000_000_000
 """Strongly consistent buckets need no proof, so a timer starts their sweeps."""
 _TOMBSTONE_NS: Final = 50_000
-"""The time that a sweep may take for each tombstone. More is wasted, as by an engine that reads every key."""
+"""The expected time per tombstone. Any more counts as wasted, as with an engine that reads every key."""
 _REST_FACTOR: Final = 20
-"""The rest after a sweep is this many times as long as the wasted time."""
+"""The pause after a sweep is this many times as long as its wasted time."""
 _REST_MAX_NS: Final = 600_000_000_000
 _LONG_SWEEP: Final = 250_000
 """A sweep through this many tombstones takes about a second."""
@@ -39,13 +43,15 @@ class TombstoneSweeper:
         self._store = store
         self._clock = store.clock
         self._to_leaders = to_leaders
-        # None between two sweeps.
+        # The cursor of the sweep; None between two sweeps.
         self._after: bytes | None = None
-        # The least proven stamp during the latest sweep.
+        # The lowest value of ``Store.proven_max`` during the latest sweep.
         self._proven = 0
-        # The latest time that ``has_swept`` has got: now, before this sweep, and before the last one.
+        # The latest time requested through ``has_swept``: so far, when the current sweep began, and when the
+        # last finished sweep began.
         self._asked_ms = self._began_ms = self._swept_ms = -1
-        # The buckets in which the sweep looks at all dead records, and at all dead keys.
+        # The buckets in which the sweep examines all dead records, and those in which it examines the dead
+        # keys that still have elements.
         self._exact: set[bytes] = set()
         self._hiding: set[bytes] = set()
         self._wasted_ns = self._read = 0
@@ -113,7 +119,9 @@ class TombstoneSweeper:
         census, proven = self._store.census, self._store.proven_max
         if census is not None:
             return [
-                one for one in entries if census.may_purge((one.digest, one.name, one.value or b""), proven)
+                entry
+                for entry in entries
+                if census.may_purge((entry.digest, entry.name, entry.value or b""), proven)
             ]
         if entries[0].space & ELEMENTS:
             return [entry for entry in entries if versions.stamp_max(entry.value or b"") < proven]

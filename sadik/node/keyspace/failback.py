@@ -1,7 +1,20 @@
-"""Gives a site its keys back after a start, a pause or a network partition.
+"""Failback: returns the keys of a ``w=local`` bucket to their usual site, once it has caught up.
 
-The steps are those of a planned change of home: anti-entropy, and then a short pause of the bucket's writes.
-Until they succeed, the site that has stood in keeps serving (``node/takeover/stand_ins.py``).
+**Purpose.** While a site is starting, paused or partitioned, a fallback site serves its keys and marks its
+primaries as stale (``node/takeover/stand_ins.py``). Local quorums of different sites do not intersect, so the
+stale nodes must get those writes before they serve again.
+
+**States.** The marked nodes that are fit, and for which no hints wait, are *returning*. The one with the
+lowest name runs the hand-over, in the same steps as a planned change of the bucket's home. Each step is a
+round of PAUSE calls (``WritePauses.replicated``):
+
+1. The returning nodes run anti-entropy.
+2. The running nodes hold the bucket's writes briefly, and drain those in flight.
+3. Each node removes its marks on the returning nodes, if it still holds the writes and has no hints for them.
+4. Writes resume.
+
+**Invariant.** Marks are removed by step 3, never by a timer or a restored link. If an earlier step fails, the
+fallback site keeps serving, and the hand-over is retried with backoff.
 """
 
 from __future__ import annotations
@@ -26,7 +39,7 @@ _RETRIES: Final = Backoff(500, 15_000)
 
 
 class Failback(BackgroundWorker):
-    """Runs the hand-over of each bucket in which this node is the first, by name, of those that return."""
+    """Runs the hand-over of each bucket in which this node has the lowest name of the returning nodes."""
 
     def __init__(
         self, batches: Batches, buckets: BucketRegistry, takeover: Takeover, pauses: WritePauses
@@ -65,14 +78,14 @@ class Failback(BackgroundWorker):
             bucket = self._buckets.get(name)
             returning = sorted(ready.intersection(node for nodes in holders.values() for node in nodes))
             if returning[:1] == [self._batches.node] and not bucket.is_converted:
-                # Without a home, the clients of other sites keep their coordinators.
+                # Without a home, the clients of other sites keep their coordinators, and need no pause.
                 sites = {*zones.values()} if bucket.properties.home else {*map(zones.get, holders)}
                 spared = tuple(node for node, site in zones.items() if site not in sites)
                 due.append(PauseRequest(name, returning=tuple(returning), spared=spared))
         return due
 
     async def _hand_over(self, request: PauseRequest) -> str:
-        """Return the reason for a failure, or ``""``."""
+        """Run one hand-over. Returns the reason for a failure, or ``""``."""
         try:
             async with self._pauses.replicated(request, request.returning):
                 log.info("%s caught up with the site that stood in", ", ".join(request.returning))

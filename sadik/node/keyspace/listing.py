@@ -1,9 +1,10 @@
-"""Listing of a bucket: pages of its keys in digest order, from the nodes that hold a part of them.
+"""Lists the keys of a bucket across the cluster, a page at a time in digest order (as for SCAN).
 
-One live replica lists each partition, and this node does so if it is a replica. A page is read in rounds over
-1, 2, 4, ... partitions of other nodes, which are asked at once. So a full bucket costs little more than its
-page, and an empty bucket takes a few rounds. If a replica says that it may lack keys, all live replicas list
-the page.
+One live replica lists each partition, and this node does so if it is a replica. The partitions assigned to
+one node are its *share*. A page is read in rounds over 1, 2, 4, ... partitions of other nodes, which get
+their SCAN calls concurrently. So a full bucket costs little more than its page, and an empty bucket takes a
+few rounds. If a replica reports *gaps*, that is, it may lack keys, all live replicas list the round's
+partitions.
 """
 
 from __future__ import annotations
@@ -51,10 +52,10 @@ _RETRY_S: Final = 0.05
 _ROUNDS_MAX: Final = 256
 """A page ends after this many rounds, even if it is empty.
 
-Hidden keys cost rounds, and so do nodes that list all buckets.
+Deleted or expired keys cost rounds, and so do nodes that list all buckets.
 """
 _STEP_KEYS: Final = 512
-"""The keys, and the calls of the engine, of one step. A step takes half a millisecond."""
+"""The most keys and engine calls between two yields to the event loop, half a millisecond of work."""
 _STEP_BYTES: Final = 4 * 1024 * 1024
 _SCAN_KEYS_MAX: Final = 50_000
 _SCAN_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -69,7 +70,7 @@ Shares = dict[int, list[int]]
 
 
 class NodeList(NamedTuple):
-    """The keys of one node, and the last digest that it has read; ``b""`` at the end."""
+    """The keys that one node has listed, and the last digest that it has read; ``b""`` at the end."""
 
     found: Found
     last: bytes
@@ -77,11 +78,11 @@ class NodeList(NamedTuple):
 
 
 class _Round(NamedTuple):
-    """The keys of some partitions, and the next cursor.
+    """The result of one round: the keys of some partitions, and the position at which to continue.
 
     Attributes:
         is_whole: No key of these partitions is left for the next round.
-        gaps: Those of each node, by its number.
+        gaps: The gaps that each node has reported, by node number.
     """
 
     found: Found
@@ -109,7 +110,7 @@ class BucketLister:
         self._batches = batches
         self._store = store
         self._buckets = store.buckets
-        # The receiver may have to ask the owners of exact partitions.
+        # The receiver may have to ask the leaders of strongly consistent partitions.
         self._endpoint = Endpoint(
             peers,
             Kind.SCAN,
@@ -145,8 +146,8 @@ class BucketLister:
         position = position_in(self._buckets.get(bucket), cursor)
         keys, following = await self.page_at(bucket, position, count, only, asks_all=asks_all)
         # A conversion may have made the cursor stale meanwhile.
-        position_in(found := self._buckets.get(bucket), cursor)
-        return BucketPage(keys, cursor_at(found, following))
+        position_in(current := self._buckets.get(bucket), cursor)
+        return BucketPage(keys, cursor_at(current, following))
 
     async def page_at(
         self, bucket: bytes, position: int, count: int, only: Partitions | None, *, asks_all: bool = False
@@ -161,15 +162,15 @@ class BucketLister:
             try:
                 page = await self._page(bucket, position, min(count, COUNT_MAX), only, asks_all=asks_all)
             except Unavailable:
-                # An exact partition may be in an election, as after each conversion.
-                # And other replicas list the partitions of a node that has just failed.
+                # Retry: a strongly consistent partition may be in an election, as after each conversion. Or a
+                # node has just failed, and other replicas can list its partitions.
                 deadline_ns = deadline_ns or self._batches.deadline_ns()
                 may_succeed = self._buckets.is_exact(bucket) or view is not self._batches.view
                 if not may_succeed or self._batches.now_ns() >= deadline_ns:
                     raise
                 await asyncio.sleep(_RETRY_S)
                 continue
-            # A node that has switched meanwhile has listed its keys in another order.
+            # If the bucket was converted meanwhile, some nodes have listed its keys in another order.
             if self._buckets.get(bucket).conversion == conversion:
                 return page
 
@@ -228,17 +229,19 @@ class BucketLister:
         }
 
     def _listers(self, view: View, bucket: bytes) -> selection.Numbers:
-        """Return the node that lists each partition, or NOBODY."""
-        found = self._buckets.get(bucket)
+        """Return the number of the node that lists each partition, or ``NOBODY``."""
+        known = self._buckets.get(bucket)
         return selection.listers(
-            view.targets(found.properties.n, bucket), self._batches.routes.lagging(found)
+            view.targets(known.properties.n, bucket), self._batches.routes.lagging(known)
         )
 
     def _all_replicas(self, view: View, bucket: bytes, shares: Shares) -> Shares:
         """Assign the partitions of some shares to all of their live primaries."""
         targets = view.targets(self._buckets.get(bucket).properties.n, bucket)
         wider: Shares = {}
-        for partition, first in sorted((one, node) for node, some in shares.items() for one in some):
+        for partition, first in sorted(
+            (assigned, node) for node, partitions in shares.items() for assigned in partitions
+        ):
             for number in selection.live_primaries(targets, partition) or [first]:
                 wider.setdefault(number, []).append(partition)
         return wider
@@ -246,36 +249,38 @@ class BucketLister:
     async def _round(self, view: View, bucket: bytes, cursor: int, count: int, shares: Shares) -> _Round:
         """List up to ``count`` keys of some partitions."""
         after = ((cursor << (128 - POSITION_BITS)) - 1).to_bytes(DIGEST_BYTES, "big") if cursor else b""
-        total = len({one for partitions in shares.values() for one in partitions})
+        total = len({partition for partitions in shares.values() for partition in partitions})
         stop = max(partitions[-1] for partitions in shares.values()) + 1
         _, last = digest_range(stop - 1, view.partition_bits)
         end = stop << (POSITION_BITS - view.partition_bits)
-        asked = []
+        calls = []
         for number, partitions in shares.items():
             # Keys are spread evenly, so twice a node's share of the page is seldom too little.
             wanted = min(count, 2 * count * len(partitions) // total + 8)
             is_range = len(shares) == 1 and stop - partitions[0] == total
             packed = b"" if is_range else pack(partitions, 2)
             request = ScanRequest(bucket, after, last, wanted, packed)
-            asked.append(
+            calls.append(
                 self._list_local(request) if number == view.me else self._ask(view.nodes[number], request)
             )
         found: Found = {}
-        following = end
-        lists = [await asked[0]] if len(asked) == 1 else await asyncio.gather(*asked)
-        gaps = {number: one.gaps for number, one in zip(shares, lists, strict=True)}
+        next_position = end
+        lists = [await calls[0]] if len(calls) == 1 else await asyncio.gather(*calls)
+        gaps = {number: listing.gaps for number, listing in zip(shares, lists, strict=True)}
         for keys, reached, _ in lists:
             found |= keys
             if reached:
-                following = min(following, (int.from_bytes(reached, "big") + 1) >> (128 - POSITION_BITS))
-        if len(asked) == 1 and view.me in shares:
-            return _Round(found, following, following == end, gaps)
+                next_position = min(
+                    next_position, (int.from_bytes(reached, "big") + 1) >> (128 - POSITION_BITS)
+                )
+        if len(calls) == 1 and view.me in shares:
+            return _Round(found, next_position, next_position == end, gaps)
         ordered = sorted(found)
         if len(ordered) > count:
             # Keys of one position stay together.
-            following = min(following, position_of(ordered[count - 1]) + 1)
-        chosen = {key: found[key] for key in ordered[: bisect_left(ordered, following, key=position_of)]}
-        return _Round(chosen, following, following == end, gaps)
+            next_position = min(next_position, position_of(ordered[count - 1]) + 1)
+        chosen = {key: found[key] for key in ordered[: bisect_left(ordered, next_position, key=position_of)]}
+        return _Round(chosen, next_position, next_position == end, gaps)
 
     async def _ask(self, node: NodeId, request: ScanRequest) -> NodeList:
         reply = await self._endpoint.call(node, request)
@@ -295,7 +300,7 @@ class BucketLister:
         scan, cached = self._store.engine.scan, partial(read_cached, self._store.cold_reads)
         found: Found = {}
         gaps = ListingGaps.NONE if bucket.is_exact or self.is_complete() else ListingGaps.LOST
-        looked = read = size = steps = 0
+        scanned = read = size = steps = 0
         for after, last in self._ranges(request) if bucket.stored else ():
             is_full = False
             while True:
@@ -308,7 +313,7 @@ class BucketLister:
                 select = _keys_with_values if request.with_hidden else self._existing_keys
                 living = await cached(partial(select, bucket, page))
                 found |= living
-                looked += len(page)
+                scanned += len(page)
                 read += sum([len(entry.value or b"") for entry in page])
                 size += sum(map(len, living.values()))
                 steps += len(page) + 1
@@ -321,7 +326,7 @@ class BucketLister:
                 if not is_full and (
                     len(found) >= request.count
                     or size >= PAGE_BYTES
-                    or looked >= _SCAN_KEYS_MAX
+                    or scanned >= _SCAN_KEYS_MAX
                     or read >= _SCAN_BYTES_MAX
                 ):
                     # Keys of one position stay together.
@@ -334,7 +339,10 @@ class BucketLister:
         return NodeList(found, b"", gaps)
 
     def _gap_at(self, digest: bytes) -> ListingGaps:
-        """Report an unreadable record for repair. The owner of an exact partition gives that partition up."""
+        """Report an unreadable record for repair, and return the kind of gap that it causes.
+
+        The leader of a strongly consistent partition gives that partition up.
+        """
         engine, trees = self._store.engine, self._store.trees
         if engine.in_doubt:
             return ListingGaps.LOST
@@ -389,13 +397,22 @@ def partitions_of_bucket(bucket: Bucket, view: View) -> Partitions:
 def _keys_with_values(bucket: Bucket, page: Sequence[Entry]) -> Found:
     """The keys of a page that have more than tombstones."""
     start = len(bucket.prefix) + 2
-    return {one.digest: one.name[start:] for one in page if one.value and not versions.is_dead(one.value)}
+    return {
+        entry.digest: entry.name[start:]
+        for entry in page
+        if entry.value and not versions.is_dead(entry.value)
+    }
 
 
 def _check_gaps(shares: Shares, gaps: dict[int, ListingGaps]) -> None:
     """Raise ``Unavailable`` if only nodes that have lost data have listed some partition."""
-    sound = {one for number, some in shares.items() if gaps[number] != ListingGaps.LOST for one in some}
-    if lacking := {one for some in shares.values() for one in some} - sound:
+    sound = {
+        partition
+        for number, partitions in shares.items()
+        if gaps[number] != ListingGaps.LOST
+        for partition in partitions
+    }
+    if lacking := {partition for partitions in shares.values() for partition in partitions} - sound:
         raise Unavailable(
             f"all live replicas of partition {min(lacking)} have lost data that is not repaired yet"
         )

@@ -1,4 +1,4 @@
-"""Messages that list a bucket or pause its writes. They are MessagePack arrays."""
+"""The payloads of SCAN (``listing.py``) and PAUSE (``pauses.py``) calls. They are MessagePack arrays."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ListingGaps(IntEnum):
 
     NONE = 0
     DAMAGED = 1
-    """The node has met records that it will never read again."""
+    """The node has found permanently corrupt records."""
     LOST = 2
     """The node lacks data that a repair, or another try of its disk, may still bring."""
 
@@ -45,13 +45,14 @@ class ScanReply(Packed, array_like=True, frozen=True):
 
 
 class PauseRequest(Packed, array_like=True, frozen=True):
-    """Asks a node to pause a bucket's writes, or to merge its facts and end the pause.
+    """Asks a node to pause a bucket's writes, or to merge the bucket's metadata and end the pause.
 
     Attributes:
-        facts: Facts of the bucket in the format of gossip, which the node merges first; ``b""`` for none.
-        holds: The node is to hold back the writes of its clients. A plain request ends that.
-        repairs: The node is to run a round of anti-entropy.
-        returning: In a failback, the stale nodes. A hold with ``facts`` gives them their keys back.
+        facts: The bucket's metadata in the gossip format, which the receiver merges first; ``b""`` for none.
+        holds: The receiver must hold back the writes of its clients. A request with neither ``holds`` nor
+            ``repairs`` ends the hold.
+        repairs: The receiver must run a round of anti-entropy.
+        returning: In a failback, the stale nodes. A hold with ``facts`` removes their stale marks.
         spared: The nodes that only wait for their requests in flight, and hold nothing back.
     """
 
@@ -67,10 +68,12 @@ class PauseReply(Packed, array_like=True, frozen=True):
     """The reply to a ``PauseRequest``, with the state of the node.
 
     Attributes:
-        actor: It changes when the node restarts or loses data.
+        facts: The node's metadata of the bucket, in the gossip format.
+        actor: The node's actor id, which changes when it restarts or loses data.
         has_records: The node stores a record of the bucket.
-        has_hints: The node keeps hints, of any bucket, and not only for a conversion's absent members.
-        usage: With the data of the bucket. None from earlier versions.
+        has_hints: The node keeps hinted version sets of any bucket, and not only for members that are absent
+            from the conversion.
+        usage: The node's usage, including that of this bucket. None from earlier versions.
         is_drained: After a hold: the node's requests have ended, and it keeps no hint for a running node.
     """
 

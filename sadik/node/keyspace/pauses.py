@@ -1,7 +1,12 @@
-"""Pauses of a bucket's writes in the whole cluster, during which it is flushed, converted or moved.
+"""Cluster-wide pauses of a bucket's writes, for flushes, conversions and hand-overs between sites.
 
-Each node holds back the new writes of its own clients (``commands/paused.py``), and lets forwarded ones pass.
-It then waits for the requests that it has begun. So no write is under way once all nodes have answered.
+The initiator sends PAUSE calls (``messages.py``). Each receiver holds back the new writes of its own clients
+(``commands/paused.py``), but lets forwarded ones pass. It then waits for the requests that it has begun. So
+no write is in flight once all nodes have replied.
+
+Writes are paused in two ways. A *hold* is a short lease, which ends by itself if the initiator dies. The
+pause of a conversion is part of the bucket's metadata (``facts`` in messages), and lasts until that changes.
+Every reply carries the receiver's metadata, so a call also synchronizes it.
 """
 
 from __future__ import annotations
@@ -31,13 +36,13 @@ from sadik.node.room import UsageMeter
 from sadik.storage.service import SyncService
 
 PATIENCE_MS: Final = 30_000
-"""The longest wait of a request that has no time limit of its own."""
+"""The longest time that a request without a timeout of its own waits for a pause to end."""
 _HOLD_MS: Final = 250
-"""A hold waits this long for the requests under way. One of them may be waiting for the hold itself."""
+"""A hold waits this long for the requests in flight. One of them may be waiting for the hold itself."""
 _LEASE_MS: Final = 1000
-"""A hold ends by itself after this time, because the node that has asked for it may die."""
+"""A hold expires after this time, because its initiator may die."""
 _HOLD_ROUND_TRIPS: Final = 2
-"""The round trips of a request under way, which slow links add to both times."""
+"""The round trips of a request in flight. On slow links they extend ``_HOLD_MS`` and ``_LEASE_MS``."""
 _REPLICATION_ATTEMPTS: Final = 3
 _REPAIR_MS: Final = 600_000
 
@@ -48,7 +53,7 @@ class WritePauses(Feature):
     Attributes:
         before_reply: Awaited with a bucket's name before this node confirms a conversion's pause.
     Args:
-        running: Gives this node and all that any path of links leads to.
+        running: Returns this node and all nodes that any path of links leads to.
         give_back: ``Takeover.give_back``.
     """
 
@@ -103,7 +108,7 @@ class WritePauses(Feature):
     # For the requests of clients.
 
     def on_bucket(self, name: bytes) -> None:
-        """A fact of a bucket has changed."""
+        """Wake the requests that wait for a bucket, because its metadata or its pause has changed."""
         if (event := self._changed.pop(name, None)) is not None:
             event.set()
 
@@ -119,14 +124,16 @@ class WritePauses(Feature):
             self.on_bucket(bucket.name)
 
     def mark(self) -> str:
-        """A tag that changes with each conversion. Raises ``Unavailable`` during the pause of one."""
+        """Return a tag that changes with each conversion. Raises ``Unavailable`` while one pauses writes."""
         with self.writing(self._buckets.paused):
-            known = [one for one in self._buckets.by_name.values() if one.conversion]
-            return str(sum(one.generation + one.conversion.stamp for one in known if one.conversion))
+            converted = [bucket for bucket in self._buckets.by_name.values() if bucket.conversion]
+            return str(
+                sum(bucket.generation + bucket.conversion.stamp for bucket in converted if bucket.conversion)
+            )
 
     @contextmanager
     def writing(self, names: Collection[bytes]) -> Iterator[None]:
-        """Count work that writes without commands, such as a restore, as a request that pauses wait for.
+        """Register work that writes without commands, such as a restore, so that pauses wait for it.
 
         Raises:
             Unavailable: A conversion has paused one of the buckets.
@@ -140,7 +147,7 @@ class WritePauses(Feature):
     # For the node that changes a bucket.
 
     async def hold(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
-        """Pause a bucket until the next ``tell``, or the end of its lease. Commands that have begun go on.
+        """Hold a bucket's writes until the next ``tell`` or the lease's end. Running commands continue.
 
         Raises:
             Unavailable: A node does not answer. The other nodes have answered.
@@ -148,10 +155,10 @@ class WritePauses(Feature):
         return await self._ask_all(nodes, PauseRequest(name, holds=True))
 
     async def tell(self, name: bytes, nodes: Collection[NodeId]) -> dict[NodeId, PauseReply]:
-        """Exchange the facts of a bucket with some nodes, and end their holds.
+        """Exchange a bucket's metadata with some nodes, and end their holds.
 
-        In the pause of a conversion each node answers when its requests have ended.
-        Raises as ``hold``.
+        During the pause of a conversion, each node replies only when its requests have ended. Raises as
+        ``hold``.
         """
         return await self._ask_all(nodes, self._with_facts(PauseRequest(name)))
 
@@ -161,9 +168,10 @@ class WritePauses(Feature):
 
     @asynccontextmanager
     async def replicated(self, request: PauseRequest, repairing: Collection[NodeId]) -> AsyncIterator[None]:
-        """Pause a bucket once all running nodes have its writes. They get its new facts before writes resume.
+        """Run a block while a bucket is paused, and all running nodes have replicated its writes.
 
-        This is the hand-over between sites, both for a planned change and for a failback.
+        The nodes get the bucket's new metadata before writes resume. This is the hand-over between sites,
+        both for a planned change and for a failback.
 
         Args:
             repairing: These nodes run anti-entropy first, because a node that has crashed leaves no hints.
@@ -182,7 +190,8 @@ class WritePauses(Feature):
                     nodes = self._running()
                 if request.returning and (new := nodes - compared):
                     raise Unavailable(f"node {min(new)} has returned since anti-entropy began")
-                # The first round ends the requests of clients, and the second the writes that they forwarded.
+                # The first round drains the clients' requests, and the second the writes that these
+                # forwarded.
                 await self._ask_all(nodes, hold)
                 replies = await self._ask_all(nodes, hold)
                 if not (late := [node for node, reply in replies.items() if not reply.is_drained]):
@@ -193,7 +202,7 @@ class WritePauses(Feature):
                 )
                 raise Unavailable(text)
             yield
-            # Gossip brings the facts to a node that does not answer now.
+            # Gossip brings the metadata to a node that does not respond now.
             with suppress(Unavailable):
                 await self._ask_all(nodes, self._with_facts(hold))
         except SadikError:
@@ -227,15 +236,15 @@ class WritePauses(Feature):
         absent = {*bucket.conversion.absent} if bucket.conversion and bucket.is_converted else set()
         if not request.holds and (conversion := bucket.conversion) is not None and conversion.stops_writes:
             if conversion.phase <= ConversionPhase.PREPARED and (
-                back := [*filter(self._peers.is_up, absent)]
+                returned := [*filter(self._peers.is_up, absent)]
             ):
                 # A node that gets its link later learns of the pause before it can reach a quorum.
-                raise Unavailable(f"it has a link to node {min(back)}, which must take part")
+                raise Unavailable(f"it has a link to node {min(returned)}, which must take part")
             await self.before_reply(name)
             if not (conversion.is_switching or await self._barrier.requests_ended(self._drain_ms)):
                 raise Unavailable("its requests under way do not end")
             if conversion.is_switching or not conversion.generation:
-                # The log keeps its order, so a sync of this record takes all earlier ones along.
+                # The log is ordered, so syncing this record makes all earlier ones durable too.
                 await self._sync.on_disk(buckets.store(bucket))
         spaces = bucket.space, bucket.space | ELEMENTS
         return PauseReply(
@@ -248,7 +257,10 @@ class WritePauses(Feature):
         )
 
     async def _hold_or_release(self, sender: NodeId, request: PauseRequest) -> bool:
-        """Return True after a hold in which this node's writes have reached the nodes that need them."""
+        """Start, renew or end a hold, as the request says.
+
+        Returns True after a hold in which this node's writes have reached the nodes that need them.
+        """
         name, me, holder = request.bucket, self._peers.node, sender if request.returning else ""
         if not request.holds:
             self.release_here(name, holder)
@@ -292,7 +304,10 @@ def _unconfirmed(node: NodeId, error: SadikError) -> Unavailable:
 
 
 async def outlast_switch(buckets: BucketRegistry, name: bytes) -> None:
-    """Return once all nodes agree on the digests of a bucket's keys. Raises ``Unavailable`` after a while."""
+    """Wait until a conversion has switched to the bucket's new key digests on all nodes.
+
+    Raises ``Unavailable`` after ``PATIENCE_MS``.
+    """
     if buckets.get(name).stops_reads and not await until(
         lambda: not buckets.get(name).stops_reads, PATIENCE_MS
     ):

@@ -1,6 +1,7 @@
-"""Runs anti-entropy at a node that serves keys in place of unavailable replicas.
+"""Runs anti-entropy at a node of a fallback site, which serves keys in place of unavailable replicas.
 
-Until a round succeeds, the node's ``local`` reads include all sites (``node/takeover/stand_ins.py``).
+The node may lack writes that a third site has. So until a round succeeds, its ``local`` reads include the
+primaries of all sites (``node/takeover/stand_ins.py``).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _RETRIES: Final = Backoff(1000, 15_000)
 
 
 class StandInRepair(BackgroundWorker):
-    """Runs anti-entropy with all live replicas after each change of the available nodes, at a stand-in."""
+    """At a fallback site, runs anti-entropy with all live replicas whenever the available nodes change."""
 
     def __init__(self, takeover: Takeover, exchange: Exchanges) -> None:
         super().__init__("stand-in repair")

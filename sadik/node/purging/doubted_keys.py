@@ -1,7 +1,9 @@
-"""Ends an engine's doubt without bringing deleted values back.
+"""Accepts the loss of unreadable log regions without resurrecting deleted values.
 
-A region that cannot be read may have held a tombstone and its removal. Once the region is given up, the older
-record of that key is readable again, and no other replica remembers the delete.
+An engine with an unreadable region is ``in_doubt``: older records are unverified and cannot be read, because
+the region may have superseded them. It may have held a key's tombstone, and the purge of that tombstone. Once
+the loss is accepted, the key's older record is readable again, and no other replica remembers the delete.
+Such records must therefore be removed in the same step.
 """
 
 from __future__ import annotations
@@ -21,28 +23,28 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
 async def end_doubt(store: Store, proofs: ProofRecord, participant: ProofParticipant, pace: Pace) -> None:
-    """Give up the unreadable regions, and remove the old records that no other replica has.
+    """Accept the loss of the unreadable regions, and remove the old records that no other replica has.
 
-    Call this after a comparison with all nodes, which has rewritten every key that another replica has.
+    Call this after anti-entropy with all nodes, which has rewritten every key that another replica has.
     """
     engine = store.engine
     purged = max(proofs.purged_here, proofs.horizon)
     if not (purged or participant.purges.evicted()):
         engine.accept_loss()
         return
-    doubted: list[bytes] = []
+    unverified: list[bytes] = []
     after, began_ns = b"", store.clock.monotonic_ns()
     while page := engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES):
-        doubted += [entry.digest for entry in page if entry.value is None]
+        unverified += [entry.digest for entry in page if entry.value is None]
         await pace.rest(store.clock.monotonic_ns() - began_ns)
         after, began_ns = page[-1].digest, store.clock.monotonic_ns()
     participant.note_loss()
     is_outdated = await participant.outdated_since(stamp_ms(purged))
-    # No request may run between the end of the doubt and the removals.
+    # No request may run between accepting the loss and removing the outdated records.
     engine.accept_loss()
     outdated = [
         digest
-        for digest in doubted
+        for digest in unverified
         for entry in engine.entries(digest)
         if bucket_of(entry, store.buckets.get) and is_outdated((digest, entry.name, entry.value or b""))
     ]

@@ -1,6 +1,11 @@
-"""A member's extra work in a partial proof, which the connected members make without the absent ones.
+"""A member's extra steps in a *partial proof*, which purges tombstones while some members are absent.
 
-It takes the census, and discards the hints whose values would outlive their tombstones.
+``participant.py`` calls this for two steps of the protocol in ``leader.py``:
+
+* CENSUS notes all records that this node holds (``node/data/census.py``). An absent member may hold them too,
+  so their tombstones stay. It cannot hold a record that was first written after it left.
+* DISCARD removes the hints for absent members whose values would outlive their purged tombstones. The node
+  that has the hints asks the keys' live primaries which of them are obsolete (CHECK).
 """
 
 from __future__ import annotations
@@ -33,14 +38,14 @@ _PAGE_BYTES: Final = 1024 * 1024
 _PAGES_IN_FLIGHT: Final = 8
 """One page of hints at a time would not keep up with a busy queue over a slow link."""
 _SLICE_NS: Final = 2_000_000_000
-"""A step starts new pages for this long in each call of the leader. It is no timeout."""
+"""A step starts new pages for this long in each call from the leader. It is not a timeout."""
 
 AskPrimary = Callable[[NodeId, Sequence[Item]], Awaitable[bytes]]
-"""Returns another node's ``find_obsolete``."""
+"""Sends a primary CHECK, and returns the result of its ``find_obsolete``."""
 
 
 class PartialProofs:
-    """The state of the partial proofs of one epoch."""
+    """The state of this member's partial proofs. Each new epoch (see ``ProofReply``) replaces it."""
 
     def __init__(
         self,
@@ -77,7 +82,7 @@ class PartialProofs:
         return [(entry.digest, 0 if entry.value is None else entry.space) for entry in page]
 
     async def discard_hints(self, proof: Proof, absent: Collection[NodeId], ask: AskPrimary) -> bool:
-        """Check more of the version sets that are kept for absent nodes. Returns True after the last one."""
+        """Discard more obsolete hints for the absent nodes. Returns True once all hints are checked."""
         if proof != self._proof:
             self._proof, self._unchecked = proof, dict.fromkeys(sorted(absent), b"")
         until_ns = self._now_ns() + _SLICE_NS
@@ -100,7 +105,7 @@ class PartialProofs:
 
     async def _discard_obsolete(self, page: list[Hint], absent: Collection[NodeId], ask: AskPrimary) -> None:
         async def at_primary(node: NodeId, hints: list[Hint]) -> list[Hint]:
-            # The first question has no values, so those of live records are never sent.
+            # The first request has no version sets, so those of live records are never sent.
             for with_sets in (False, True):
                 items = [(hint.digest, hint.name, hint.set if with_sets else b"") for hint in hints]
                 answers = await ask(node, items) if items else b""
@@ -118,7 +123,10 @@ class PartialProofs:
             self._hints.delivered(obsolete)
 
     def find_obsolete(self, hints: Sequence[Item], proven: int) -> bytes:
-        """Return 1 for each hint of which this primary would keep nothing after a proof, and otherwise 0."""
+        """Return 1 for each hint of which this primary would keep nothing, and otherwise 0.
+
+        The test merges the hint into the local version set, and purges the tombstones below ``proven``.
+        """
         if not self._has_census:
             raise Unavailable("a primary has no census")
         return bytes(self._is_obsolete(hint, proven) for hint in hints)
@@ -131,10 +139,11 @@ class PartialProofs:
                 merged = versions.merge(stored, hinted)
                 if not merged or self.census.may_purge((digest, name, merged), proven):
                     return True
-                left = self._without_forgotten(name, merged, False)
-                if not left or self.census.may_purge((digest, name, left), proven):
+                remaining = self._without_forgotten(name, merged, False)
+                if not remaining or self.census.may_purge((digest, name, remaining), proven):
                     return True
         if stored is None or hinted:
-            # The hint stays for a value that this primary lacks, and may also hold a deleted one.
+            # The hint stays, because it has a value that this primary lacks. It may also hold a deleted
+            # value, so add the record to the census, which keeps its tombstone.
             self.census.pin(digest)
         return False

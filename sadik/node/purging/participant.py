@@ -1,7 +1,11 @@
-"""A member's part in a proof: it does the leader's steps, and stops forgetting at any disturbance.
+"""A member's side of tombstone purging: runs the leader's steps, and suspends purging when necessary.
 
-A replica that is being filled gets old records in any order, such as the head of a collection before its
-elements. So a proof counts only until the next restart, change of links, move, restore or loss of data.
+``leader.py`` describes the protocol. A finished proof sets ``Store.proven``, or ``Census.proven`` if it is
+partial, and the garbage collector purges the tombstones below that timestamp.
+
+A replica that is being filled gets old records in any order, such as the head record of a collection before
+its elements. So a proof is valid only until the next restart, link change, rebalancing, restore or data loss.
+Each of these starts a new *epoch* of this member.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class ProofParticipant:
         members.subscribe(lambda view: self.suspend())
         # An absent member may get records as soon as it has a link, before it enters the view.
         peers.watch(lambda peer: self.suspend(), lambda node, reason: self.suspend())
-        # The step DRAIN waits for the requests under way, and then probes all nodes.
+        # The DRAIN step waits for the requests in flight, and then probes all nodes.
         self.endpoint = Endpoint(
             peers,
             Kind.PROOF,
@@ -100,7 +104,7 @@ class ProofParticipant:
         self._record.note_loss(self._now_ms())
 
     def check(self) -> None:
-        """Suspend the proof if the engine has lost data, or if new writes could get stamps below it."""
+        """Suspend purging if the engine has lost data, or if new writes could fall below the proof."""
         if self._store.engine.losses != self._losses:
             self._losses = self._store.engine.losses
             self.note_loss()
@@ -108,40 +112,40 @@ class ProofParticipant:
             self.suspend()
 
     async def outdated_since(self, made_ms: int) -> Callable[[Item], bool]:
-        """Prepare all members for records from an old copy of this cluster's data.
+        """Suspend purging on all reachable members, before records from an old copy of the data return.
 
         Args:
-            made_ms: The time of the copy.
+            made_ms: The time at which the copy was made.
         Returns:
-            A test for records that must stay out. A replica that has lost nothing since then has such a
-            record already, or has forgotten its delete.
+            A predicate for the records that must not be restored. A replica that has lost no data since that
+            time either has such a record already, or has purged its tombstone.
         """
         members = self._members
         replies = await self._suspend_all()
         # A node that has just joined may not have heard of the horizon yet.
         self._record.raise_horizon(max([reply.horizon for reply in replies.values()], default=0))
         damaged = _damaged_since(replies, made_ms)
-        evicted = dict(sorted(one for reply in replies.values() for one in reply.evicted.items()))
+        evicted = dict(sorted(eviction for reply in replies.values() for eviction in reply.evicted.items()))
 
         def is_outdated(item: Item) -> bool:
-            place, name, stored = item
+            key_digest, name, stored = item
             bucket, view = self._store.buckets.of(name), members.view
             if versions.stamp_max(stored) >= self.purges.cluster_cutoff(bucket, evicted.get(bucket.name, 0)):
                 return False
-            owners = view.owners(view.partition_of(place), bucket.properties.n, bucket.name)
+            owners = view.owners(view.partition_of(key_digest), bucket.properties.n, bucket.name)
             return not bucket.is_exact and not damaged.issuperset(owners)
 
         return is_outdated
 
     async def unsure_since(self, made_ms: int) -> list[NodeId]:
-        """The members that have lost data since a time, if they are all replicas of some partition.
+        """Return the members that have lost data since a time, if all replicas of some partition have.
 
-        Nobody can tell whether an old record of such a partition was lost or deleted.
+        It is then impossible to tell whether an old record of that partition was lost or deleted.
         """
         damaged, view = _damaged_since(await self._suspend_all(), made_ms), self._members.view
         is_damaged = np.array([node in damaged for node in view.nodes])
         primaries = [view.targets(n).primaries for n in self._store.buckets.copies()] if damaged else []
-        return sorted(damaged) if any(is_damaged[one].all(axis=1).any() for one in primaries) else []
+        return sorted(damaged) if any(is_damaged[table].all(axis=1).any() for table in primaries) else []
 
     async def _suspend_all(self) -> dict[NodeId, ProofReply]:
         """Suspend the members that can be reached. A broken link has suspended the others."""
@@ -199,7 +203,7 @@ class ProofParticipant:
                 self._record.forget_partial(request.directories)
                 census.proven = self._record.partial.stamp
             case ProofStep.FORGET if request.proof == self._record.recorded:
-                # The log has this value before the first removal.
+                # This puts the proof into the log before the first purged tombstone.
                 self._record.forget(request.proof)
                 self._store.proven = request.proof.stamp
         return ""
@@ -241,7 +245,7 @@ class ProofParticipant:
             return f"waits, because {error}"
 
     def cluster(self) -> bytes:
-        """A digest of the facts on which the members of a proof must agree."""
+        """Return a digest of the layout, members and links, on which a proof's members must agree."""
         present, group = self._members.present(), self.group()
         names = [*sorted(present), *sorted(present ^ group)]
         return digest.digest(" ".join([str(self._members.state.layout.mark), *names]).encode())

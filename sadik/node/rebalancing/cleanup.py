@@ -1,7 +1,8 @@
-"""Cleanup after a move: removes the partitions of which this node is no longer a replica.
+"""Cleanup after rebalancing: removes the partitions of which this node is no longer a replica.
 
-For each page of keys, a present replica is asked whether it has the same versions, and gets those that it
-lacks. Once it has them on disk, the keys are removed here, unless they were written meanwhile.
+``moves.py`` calls it once the layout is settled. For each page of keys, this node sends the fingerprints to a
+current replica (``Same``), and pushes the version sets that differ. Once that replica has a key on disk, this
+node removes the key, unless it was written meanwhile.
 """
 
 from __future__ import annotations
@@ -54,10 +55,11 @@ class CleanupProgress:
     """The progress of the current or last cleanup.
 
     Attributes:
-        partitions: The number of partitions to remove. done: Those that were scanned.
-        keys, bytes: Removed, since this node started.
-        keys_sent: Keys that a present replica lacked, since this node started.
-        errors: The first few reasons why some partitions stay.
+        partitions: The number of partitions to remove.
+        done: The number of those that were scanned.
+        keys, bytes: The totals removed since this node started.
+        keys_sent: Keys that a current replica lacked, since this node started.
+        errors: The first few reasons why some partitions could not be removed.
     """
 
     partitions: int = 0
@@ -73,8 +75,9 @@ class PartitionCleanup:
 
     Args:
         partition_bits: log2 of the cluster's partitions.
-        layout: Gives ``Layout.mark``. Only a node with the same layout takes keys over.
-        before_removal: Gets the digests of a page, and a function that reads some of its items.
+        layout: Returns ``Layout.mark``. Only a node with the same layout accepts keys.
+        before_removal: Awaited before keys are removed, with the page's digests and a function that returns
+            the page's items at some indices.
     Attributes:
         progress: Replaced by the next call of ``clean_up``.
     """
@@ -109,14 +112,14 @@ class PartitionCleanup:
     async def clean_up(
         self, n: Copies, partitions: Sequence[int], owners: Callable[[int], Sequence[NodeId]]
     ) -> set[int]:
-        """Remove some partitions' keys in buckets with property ``n``.
+        """Remove the keys of some partitions, in the buckets with N=``n``.
 
-        To be called when no request is coordinated by an older layout any more. It ends early when the layout
-        changes: this node may be a replica again.
+        Call this only when no request is coordinated under an older layout any more. It returns early if the
+        layout changes, because this node may then be a replica again.
 
         Args:
-            partitions: Ascending; this node is no replica of them.
-            owners: Gives a partition's replicas now.
+            partitions: Ascending. This node must not be a replica of them.
+            owners: Returns a partition's current replicas.
         Returns:
             Partitions of which nothing is left. Others have keys that were written meanwhile, that cannot be
             read now, or that no replica could take.
@@ -131,33 +134,33 @@ class PartitionCleanup:
         self._began_ns = self._clock.monotonic_ns()
         for partition in partitions:
             after, last = digest_range(partition, self._bits)
-            left = 0
+            remaining = 0
             while after != last:
                 page = await read_cached(self._store.cold_reads, partial(self._read_page, n, after, last))
                 if self._layout() != layout:
                     return empty
                 if page.unreadable:
-                    left += self._drop_corrupt(n, after, page.last)
+                    remaining += self._drop_corrupt(n, after, page.last)
                 if page.taken:
-                    left += await self._clean_page(n, page, owners(partition), layout, failed)
+                    remaining += await self._clean_page(n, page, owners(partition), layout, failed)
                 after = page.last
                 if self._clock.monotonic_ns() - self._began_ns > _STEP_NS:
                     await self._rest(0)
             self.progress.done += 1
-            if not left:
+            if not remaining:
                 empty.add(partition)
         return empty
 
     def _read_page(self, n: Copies, after: bytes, last: bytes) -> PackedScan:
-        # A wait for the disk is no work.
+        # Time spent waiting for the disk does not count as work for the throttle.
         self._began_ns = max(self._began_ns, self._clock.monotonic_ns() - _STEP_NS)
         return self._store.engine.scan_packed(after, last, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(n))
 
     def _drop_corrupt(self, n: Copies, after: bytes, last: bytes) -> int:
         """Remove the permanently corrupt records of a page; returns the number of other unreadable ones.
 
-        The present replicas have got their data from a quorum without these records. A record stays if this
-        node may still be its replica, because its bucket has other copies or is unknown.
+        The current replicas were filled from a quorum that did not need these records. A record stays if this
+        node may still be its replica, because its bucket has another N or is unknown.
         """
         engine, left = self._store.engine, 0
         while page := engine.scan(after, last, PAGE_KEYS, PAGE_BYTES):
@@ -166,7 +169,7 @@ class PartitionCleanup:
                 if entry.value is not None:
                     continue
                 known = self._store.buckets.copies(entry.space)
-                if all(is_within(one, n) for one in known) and engine.is_rotten(entry.digest):
+                if all(is_within(copies, n) for copies in known) and engine.is_rotten(entry.digest):
                     engine.remove(entry.digest)
                 else:
                     left += 1
@@ -178,17 +181,18 @@ class PartitionCleanup:
         """Hand a page to one of ``nodes``, and remove it here; returns how many keys stay."""
         offsets = _offsets(page.value_lengths).tobytes()
         fingerprints = _fingerprints(page.taken, page.digests, page.values, offsets)
-        taken = await self._hand_over(page, fingerprints, nodes, layout, failed)
-        if taken.any():
+        is_stored = await self._hand_over(page, fingerprints, nodes, layout, failed)
+        if is_stored.any():
             await self._before_removal(bytes(page.digests), partial(_items, page))
         if self._layout() != layout:
             return page.taken
         if self._drawn_for != layout:
-            # An actor may mint for a key only while its node holds all of the actor's writes to it. This node
-            # may become a replica again, so it needs a new actor.
+            # An actor id may issue dots for a key only while its node holds all of that actor's writes to the
+            # key. This node is about to remove some, and may become a replica again, so it needs a new actor
+            # id.
             self._store.actor = draw_actor(self._entropy)
             self._drawn_for = layout
-        return page.taken - self._remove(n, page, fingerprints, taken)
+        return page.taken - self._remove(n, page, fingerprints, is_stored)
 
     async def _hand_over(
         self,
@@ -198,7 +202,7 @@ class PartitionCleanup:
         layout: int,
         failed: set[NodeId],
     ) -> KeyMask:
-        """Hand a page to the first of ``nodes`` that take it; returns a mask of the keys on their disks."""
+        """Hand a page to ``nodes`` in turn until all keys are stored. Returns a mask of the stored keys."""
         taken = np.zeros(page.taken, np.bool_)
         for node in nodes:
             if taken.all() or node in failed or not self._peers.is_up(node):
@@ -220,8 +224,8 @@ class PartitionCleanup:
         asked = 0
         while asked < page.taken:
             digests = bytes(page.digests[DIGEST_BYTES * asked :])
-            question = messages.Same(layout, digests, fingerprints[asked:].tobytes())
-            reply = await messages.ask(partial(self._call, node), question, messages.Flags)
+            request = messages.Same(layout, digests, fingerprints[asked:].tobytes())
+            reply = await messages.ask(partial(self._call, node), request, messages.Flags)
             stop = asked + len(reply.flags)
             if not asked < stop <= page.taken:
                 raise ProtocolError(f"{len(reply.flags)} answers for {page.taken - asked} keys")
@@ -230,7 +234,7 @@ class PartitionCleanup:
         if not taken.all():
             different = np.flatnonzero(~taken).tolist()
             items = _items(page, different)
-            await self._rest(sum([len(one) for _, _, one in items]))
+            await self._rest(sum([len(version_set) for _, _, version_set in items]))
             statuses = await self._oversized.send(partial(push, self._peers, node, reason="hint"), items)
             self._began_ns = self._clock.monotonic_ns()
             self.progress.keys_sent += len(items)
@@ -240,22 +244,22 @@ class PartitionCleanup:
     async def _call(self, node: NodeId, payload: bytes) -> bytes:
         await self._rest(len(payload))
         try:
-            given = await self._peers.call(
+            reply = await self._peers.call(
                 node, Kind.EXCHANGE, payload, timeout_ms=CALL_TIMEOUT_MS, lane=BULK
             )
         except SadikError as error:
             # A storage error of the peer must not look like a local one.
             raise Unavailable(str(error)) from error
         self._began_ns = self._clock.monotonic_ns()
-        return given
+        return reply
 
     def _remove(self, n: Copies, page: PackedScan, fingerprints: Fingerprints, taken: KeyMask) -> int:
         """Remove the keys of a page that were handed over and have not changed since; returns how many."""
         stored = self._store.engine.read_batch(page.taken, page.digests, VALUE_BYTES_MAX)
-        now = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
-        going = np.flatnonzero(taken & (now == fingerprints))
-        digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * going).tolist()]
-        self._store.remove_records(n, digests, fingerprints[going].tobytes())
+        current = _fingerprints(stored.taken, page.digests, stored.data, stored.offsets)
+        removable = np.flatnonzero(taken & (current == fingerprints))
+        digests = [bytes(page.digests[at : at + DIGEST_BYTES]) for at in (DIGEST_BYTES * removable).tolist()]
+        self._store.remove_records(n, digests, fingerprints[removable].tobytes())
         self.progress.keys += len(digests)
         self.progress.bytes += (len(page.names) + len(page.values)) * len(digests) // page.taken
         return len(digests)

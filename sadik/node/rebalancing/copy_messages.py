@@ -1,4 +1,7 @@
-"""The payloads of COPY calls, by which a node fetches whole partitions from another one."""
+"""The payloads of COPY calls, by which a node fetches whole partitions from a peer, page by page.
+
+``copying.py`` sends the requests, and ``copy_source.py`` answers them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The sending side of a move: it serves pages of this node's keys, and keeps no state between them."""
+"""The source's side of rebalancing and refills: serves pages of this node's records, statelessly.
+
+``copying.py`` requests the pages, and ``refills.py`` also reads them here to push them to a peer.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ from sadik.storage.log_engine import cold_reads_of
 PAGE_KEYS: Final = 1024
 """The most keys in a page. Each call of the engine counts as a key, too."""
 PAGE_BYTES: Final = 1 << 20
-"""Bytes of names and version sets that fill a page; a greater set is the last of its page."""
+"""A page is full at this many bytes of names and version sets. A larger set ends its page."""
 
 
 class CopySource:
@@ -61,10 +64,11 @@ class CopySource:
         return encode(await self.paced_page(decode_request(payload)))
 
     async def paced_page(self, request: CopyRequest, reason: int = EXCHANGE) -> CopyPage:
-        """Read a page, and rest for it. The caller must send it at once."""
+        """Read a page and wait for the throttle. The caller must send the page at once."""
         page = await read_cached(self._cold_reads, partial(self._counted_page, request, reason))
         await self._pace.rest_before_reply()
-        # An eviction waits only for the values that were sent, so the page could bring an evicted key back.
+        # Read the page again if there are caches. An eviction waits only for values that were already sent,
+        # so a page from before the throttle's wait could resurrect an evicted key.
         return self.page(request, reason) if self._buckets.caches else page
 
     def _counted_page(self, request: CopyRequest, reason: int) -> CopyPage:
@@ -85,7 +89,7 @@ class CopySource:
             self._engine, ranges, PAGE_KEYS, PAGE_BYTES, self._skipped.for_copies(request.n)
         )
         if pages.size_of(page) > self._bytes_max:
-            # The last set does not fit. The comparison after the pages asks for it alone.
+            # The last set does not fit. The Merkle tree comparison after the pages requests it alone.
             page = pages.page_of(pages.items_of(page)[:-1], page.last)
         return CopyPage(packets.join_sets([page], reason), page.last)
 

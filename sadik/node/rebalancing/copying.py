@@ -1,8 +1,14 @@
-"""Brings partitions to a node that is to become a replica of them, while clients read and write.
+"""The receiving side of rebalancing: copies partitions to a new replica, while clients read and write.
 
-By now all coordinators send their new writes to this node. The older data comes in two steps. Pages from one
-old replica bring the bulk. Then a Merkle comparison with each old replica finds the rest, and only it proves
-a partition complete. All data is merged, so neither step can replace a newer write.
+``moves.py`` starts the copy once all coordinators send their writes to this node too. The older data arrives
+in two steps:
+
+1. Pages from one old replica bring the bulk (COPY calls, answered by ``copy_source.py``).
+2. A Merkle tree comparison with each old replica finds the rest (``repair/exchange_comparison.py``). Only
+   this step proves a partition complete.
+
+All data is merged, so neither step can overwrite a newer write. ``arrivals.py`` stores the progress. A
+``share`` is that progress for the buckets with one N.
 """
 
 from __future__ import annotations
@@ -43,7 +49,7 @@ PLANNED_MAX: Final = 1024
 REQUESTS_PER_NODE: Final = 2
 """The number of concurrent requests to one node. It reads a page while this node merges another."""
 PAUSE_MS: Final = 500
-"""The pause before a difference is checked again, as in the exchange."""
+"""The pause before a difference is checked again, as in anti-entropy."""
 CALL_TIMEOUT_MS: Final = 60_000
 """The time-out for a page. It is long, because the source serves its clients first."""
 ERRORS_KEPT: Final = 8
@@ -54,9 +60,10 @@ class CopyProgress:
     """The progress of the current or last call of ``bring``.
 
     Attributes:
-        partitions: The number of partitions to fetch. copied: Those whose pages have all arrived.
-        keys, bytes: In these pages, since this node started.
-        comparison: Counts of the comparisons after it.
+        partitions: The number of partitions to fetch.
+        copied: The number of those whose pages have all arrived.
+        keys, bytes: The totals in all pages since this node started.
+        comparison: The counts of the Merkle tree comparisons that follow the pages.
         errors: The first few reasons why some pages or comparisons have failed.
     """
 
@@ -121,13 +128,13 @@ class PartitionFetcher:
 
         Args:
             version: Identifies the layout that makes this node a replica.
-            sources: By partition, its old replicas for this ``n``; those that are down are passed over. Where
-                this node is one of them it is only compared with the others.
+            sources: By partition, its old replicas for this ``n``; those that are down are skipped. If this
+                node is one of them, it fetches no pages, and is only compared with the others.
             sites: Each node's site, numbered by distance. The nearest sources come first.
-            neighbours: By partition, a new replica that has it already, and is a source of pages only.
+            neighbours: By partition, a new replica in this site that has it already. It only serves pages.
         Returns:
-            By partition, the old replicas that this node has been compared with: it has all that they had, as
-            durably as it promises.
+            By partition, the old replicas that this node has been compared with. This node has everything
+            that they had, as durably as its sync mode promises.
         Raises:
             StorageError: This node's engine refuses.
         """
@@ -136,8 +143,8 @@ class PartitionFetcher:
         self.progress = CopyProgress(
             partitions=len(sources), keys=self.progress.keys, bytes=self.progress.bytes
         )
-        further = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
-        await self._copy(n, share, {**sources, **further})
+        with_neighbours = {partition: [node, *sources[partition]] for partition, node in neighbours.items()}
+        await self._copy(n, share, {**sources, **with_neighbours})
         await self._compare(n, share, sources)
         self._arrivals.write()
         await self._sync.secure(self._store.ticket_last)
@@ -153,10 +160,10 @@ class PartitionFetcher:
     async def _copy(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
         """Fetch the pages of all partitions that are not copied yet."""
         failed: set[NodeId] = set()
-        left = sorted(sources.keys() - share.copied)
-        self.progress.copied = len(sources) - len(left)
-        for first in range(0, len(left), PLANNED_MAX):
-            await self._copy_some(n, share, left[first : first + PLANNED_MAX], sources, failed)
+        uncopied = sorted(sources.keys() - share.copied)
+        self.progress.copied = len(sources) - len(uncopied)
+        for first in range(0, len(uncopied), PLANNED_MAX):
+            await self._copy_some(n, share, uncopied[first : first + PLANNED_MAX], sources, failed)
 
     async def _copy_some(
         self,
@@ -210,7 +217,7 @@ class PartitionFetcher:
             self._arrivals.write_if_due()
 
     async def fetch_page(self, node: NodeId, request: CopyRequest) -> tuple[CopyPage, int]:
-        """Fetch and merge a page, and rest. Returns it with the number of sets that it has changed here."""
+        """Fetch and merge a page, then throttle. Returns it, and the number of sets that it changed."""
         reply = await self._ask(node, Kind.COPY, encode(request))
         began_ns = self._clock.monotonic_ns()
         page = decode_page(reply, request.after)
@@ -230,8 +237,8 @@ class PartitionFetcher:
 
     async def _compare(self, n: Copies, share: ArrivedShare, sources: Mapping[int, Sequence[NodeId]]) -> None:
         """Compare the copied partitions with each of their old replicas, once."""
-        everybody = {node for nodes in sources.values() for node in nodes}
-        for node in sorted(everybody, key=lambda node: (self._sites[node], node)):
+        old_replicas = {node for nodes in sources.values() for node in nodes}
+        for node in sorted(old_replicas, key=lambda node: (self._sites[node], node)):
             compared = share.compared.setdefault(node, set())
             wanted = sorted(
                 partition
@@ -266,9 +273,9 @@ class PartitionFetcher:
 
     async def _call(self, node: NodeId, payload: bytes) -> bytes:
         await self._rest(len(payload))
-        given = await self._ask(node, Kind.EXCHANGE, payload)
+        reply = await self._ask(node, Kind.EXCHANGE, payload)
         self._resumed_ns = self._clock.monotonic_ns()
-        return given
+        return reply
 
     async def _push(self, node: NodeId, items: Sequence[Item]) -> bytes:
         await self._rest(sum(len(stored) for _, _, stored in items))

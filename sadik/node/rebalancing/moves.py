@@ -1,11 +1,27 @@
-"""Takes this node through a change of the layout: it fetches new partitions, and removes former ones.
+"""Rebalancing (Dynamo 4.9): takes this node through a layout change, while clients read and write.
 
-Every node runs the same loop, and there is no leader. Each step of the layout follows from the reports of all
-nodes. The first node that has the reports takes the step, and gossip spreads it.
+**Purpose.** After a commit, new replicas must get their partitions, and former replicas must remove theirs.
+Every node runs the same loop, and there is no leader.
 
-    COPYING     once all nodes write to both layouts: fetch the new partitions, and report them complete
-    SWITCHED    once all nodes read by the new layout: the old replicas are not needed any more
-    SETTLED     remove the partitions of which this node is no longer a replica
+**Messages.** Each node gossips a report (``members/move_reports.py``) with the layout step under which it
+coordinates all requests, identified by ``Layout.mark``, and whether it has completed its own work for that
+step (``is_whole``). The first node that has the necessary reports advances the layout, and gossip spreads it.
+``copying.py`` and ``cleanup.py`` transfer the data.
+
+**States.** The layout takes three steps (``members/layout.py``)::
+
+    step      reads ask     writes need   once the nodes have reported this step
+    COPYING   old replicas  both quorums  fetch the new partitions; advance when all receivers have them
+    SWITCHED  new replicas  both quorums  advance, because no read needs the old replicas any more
+    SETTLED   new replicas  new quorum    (at once) remove the partitions that this node has lost
+
+**Invariants.**
+
+* A node reports COPYING or SWITCHED only after its earlier requests have ended, and the layout is on its
+  disk. Connected nodes are thus at most one step apart, and their quorums intersect.
+* A new replica reports a partition complete only if the old replicas that it has not been compared with
+  cannot form a write quorum, or have all left the cluster.
+* A former replica removes a key only after a current replica has it on disk.
 """
 
 from __future__ import annotations
@@ -53,21 +69,22 @@ _REST_S: Final = 60.0
 
 
 class MoveService(BackgroundWorker):
-    """Runs this node's part of each move, and advances the layout when all nodes are ready.
+    """Runs this node's part of each rebalancing, and advances the layout when all nodes are ready.
 
     Args:
         pace: Throttles the copying and the cleanup.
-        oldest_view: Number of the oldest view by which a request under way is coordinated.
+        oldest_view: Returns the number of the oldest view that a request in flight still uses.
         sync_layout: Returns once the layout is on disk.
-        live_bytes: Gives the size of this node's data.
-        has_late_writes: Tells whether this node may still bring other nodes writes from before the last move.
-            They do not take the move for over until then.
+        live_bytes: Returns the size of this node's data.
+        has_late_writes: Returns whether this node may still send other nodes writes from before the last
+            rebalancing. Until that ends, they do not consider the rebalancing finished.
         blocker: ``BucketProtocol.rebalancing_blocker``.
         usage, other_work: For the statistics.
-        stored: Last values given to ``store``, by name. store: Keeps a small value over restarts.
+        stored: The last values given to ``store``, by name.
+        store: Persists a small value across restarts.
     Attributes:
-        waits: What the next step waits for, in words, or empty.
-        on_loss: Called when this node takes over a partition whose old replicas are all gone.
+        waits: A description of what the next step waits for, or empty.
+        on_loss: Called when this node takes over a partition whose old replicas have all left the cluster.
     """
 
     def __init__(
@@ -135,7 +152,7 @@ class MoveService(BackgroundWorker):
             self._wake.set()
 
     def limit(self, bytes_per_second: int) -> None:
-        """Limit the rate at which this node sends and receives moving data; 0 means no limit."""
+        """Limit the rate at which this node sends and receives rebalancing data; 0 means no limit."""
         self._pace.limit(bytes_per_second)
 
     async def _run(self) -> None:
@@ -162,7 +179,7 @@ class MoveService(BackgroundWorker):
             self.waits = f"node {self._members.me} still has earlier requests in flight"
             return _POLL_S
         if any(bucket.staged.is_prepared for bucket in self._buckets.converted.values()):
-            # The staged copy lies on the old replicas, and may become the bucket.
+            # The conversion's staged copy is on the old replicas, and may still replace the bucket.
             self.waits = "a bucket conversion is still undecided; see `sadik doctor`"
             return _POLL_S
         # Other nodes rely on the report, so the layout must be on disk first.
@@ -182,29 +199,29 @@ class MoveService(BackgroundWorker):
             self.waits = self._stopped_receiver(layout)
             if self._incomplete_nodes(layout):
                 return _POLL_S
-        # The view that follows wakes this loop; that of a large layout takes a while.
+        # The resulting view wakes this loop. For a large layout, that view takes a while to compute.
         self._members.advance(layout)
         return _POLL_S
 
     def _resize(self, layout: Layout) -> None:
-        """Apply a layout's changes of N to the buckets, and undo those of a commit that has lost."""
+        """Apply a layout's changes of N to the buckets, and undo those of a commit that another one beat."""
         last = self._resizing
         if last is not None and last.version == layout.version and last.target != layout.target:
-            for one in last.resized:
-                self._buckets.resize(one.bucket, one.before, layout.mark)
+            for resized in last.resized:
+                self._buckets.resize(resized.bucket, resized.before, layout.mark)
             self._resizing = None
         if layout.resized:
             self._resizing = layout
-        for one in layout.resized:
-            self._buckets.resize(one.bucket, one.after, layout.mark)
+        for resized in layout.resized:
+            self._buckets.resize(resized.bucket, resized.after, layout.mark)
 
     def _changes(self, layout: Layout) -> list[CopiesChange]:
         return changes_of(layout, self._buckets.copies())
 
     def _incomplete_nodes(self, layout: Layout) -> list[NodeId]:
         """The nodes that have not fetched all of their new partitions yet."""
-        getting = {node for one in self._changes(layout) for node in incoming(layout, one)}
-        return [node for node in sorted(getting) if not self._members.reports.is_whole(node, layout.mark)]
+        receivers = {node for change in self._changes(layout) for node in incoming(layout, change)}
+        return [node for node in sorted(receivers) if not self._members.reports.is_whole(node, layout.mark)]
 
     def _stopped_receiver(self, layout: Layout) -> str:
         """Describe a node that blocks the rebalancing because it is down; ``""`` if there is none."""
@@ -283,15 +300,21 @@ class MoveService(BackgroundWorker):
 
     @property
     def bytes_per_second_max(self) -> int:
-        """The limit on the rate of moving data; 0 means no limit."""
+        """The limit on the rate of rebalancing data; 0 means no limit."""
         return self._pace.bytes_per_second_max
 
     def statistics(self) -> MoveStatistics:
-        """A snapshot of this node's progress in the move."""
+        """Return a snapshot of this node's progress in the rebalancing."""
         layout, progress = self._members.state.layout, self._fetcher.progress
         cleaned = self._cleanup.progress
         me = self._members.me
-        total = len({it for one in self._changes(layout) for it in incoming(layout, one).get(me, ())})
+        total = len(
+            {
+                partition
+                for change in self._changes(layout)
+                for partition in incoming(layout, change).get(me, ())
+            }
+        )
         done = (
             total
             if self._fetched_mark == layout.mark or layout.step > COPYING
@@ -353,6 +376,7 @@ class MoveService(BackgroundWorker):
         await end(work)
 
     async def _fetch_all(self, layout: Layout) -> None:
+        """Fetch all new partitions. Sets ``_fetched_mark`` on success, and otherwise notes the reason."""
         me, present = self._members.me, self._members.present()
         zones, names = layout.zones, self._members.view.site_names
         sites = {node: (*names, zone).index(zone) for node, zone in zones.items()}
@@ -365,19 +389,19 @@ class MoveService(BackgroundWorker):
                 if not self._members.reports.is_whole(node, layout.mark):
                     self._incomplete_reasons = {layout.mark: f"node {node} first copies the data to its site"}
                     return
-            known = await self._fetcher.bring(layout.mark, change.copies, old, sites, neighbours)
+            compared = await self._fetcher.bring(layout.mark, change.copies, old, sites, neighbours)
             for partition, nodes in old.items():
                 # If all old replicas have left the cluster, their data is lost.
-                left = [node for node in nodes if node in present]
-                if not left:
+                still_members = [node for node in nodes if node in present]
+                if not still_members:
                     self.on_loss()
-                unknown = [node for node in nodes if node not in known.get(partition, ())]
-                if len(nodes) - len(unknown) < len(left) and self._may_miss_write(
+                unknown = [node for node in nodes if node not in compared.get(partition, ())]
+                if len(nodes) - len(unknown) < len(still_members) and self._may_miss_write(
                     layout, change, me, unknown, nodes, new[partition]
                 ):
-                    old_ones = ", ".join(nodes)
-                    why = f"partition {partition} has not yet been synced with enough of {old_ones}"
-                    why += self._advice(layout, left)
+                    old_names = ", ".join(nodes)
+                    why = f"partition {partition} has not yet been synced with enough of {old_names}"
+                    why += self._advice(layout, still_members)
                     self._incomplete_reasons = {layout.mark: why}
                     return
         if why := self._blocker():
@@ -407,7 +431,7 @@ class MoveService(BackgroundWorker):
         """
         view, is_done = self._members.view, True
         copies = sorted(self._buckets.copies(), key=in_order)
-        foreign_by_n = {one: (view.targets(one).primaries != view.me).all(axis=1) for one in copies}
+        foreign_by_n = {n: (view.targets(n).primaries != view.me).all(axis=1) for n in copies}
         everywhere = np.all([*foreign_by_n.values()], axis=0)
         rescans = self._rescan_mark == layout.mark != self._rescanned_mark
         scans_all = rescans or self._cleaned_mark != layout.mark
@@ -435,19 +459,21 @@ def _replicas(
     """Return the old and the new replicas of some partitions."""
     before = layout.before
     assert before is not None, "data is only fetched from a layout before"
-    replicas, coming = owners_of(before, change.before), owners_of(layout, change.copies)
+    replicas, new_replicas = owners_of(before, change.before), owners_of(layout, change.copies)
     old = {row: [before.names[number] for number in replicas[row].tolist()] for row in partitions}
-    new = {row: [layout.names[number] for number in coming[row].tolist()] for row in partitions}
+    new = {row: [layout.names[number] for number in new_replicas[row].tolist()] for row in partitions}
     return old, new
 
 
 def _may_hide_write(sizes: QuorumSizes, own: str, unknown: list[str], old: list[str], new: list[str]) -> bool:
-    """Whether some old replicas may be a write quorum that a new replica in the site ``own`` must know.
+    """Whether the unsynced old replicas may hold a write quorum that matters to a new replica.
 
-    A site's writes stay with its own replicas. So another site matters only if it loses some of them.
+    With local write quorums, a site's writes stay with that site's replicas. So another site matters only if
+    it loses replicas, or if the new replica's own site had none.
 
     Args:
-        unknown, old, new: The sites of those replicas, of all old ones, and of all new ones.
+        own: The site of the new replica.
+        unknown, old, new: The sites of the unsynced replicas, of all old ones, and of all new ones.
     """
     if sizes.w >= 0:
         return len(unknown) >= sizes.write

@@ -1,7 +1,8 @@
-"""Copies whole partitions between two replicas, by the pages of a move, if one of them lacks much.
+"""Refills: bulk copies of whole partitions between two replicas, if one of them lacks many keys.
 
-An exchange decides on that (``repair/exchange_comparison.py``), and finds the rest afterwards. A refill keeps
-no progress, because the Merkle trees show which partitions are done.
+Anti-entropy decides on a refill (``repair/exchange_comparison.py``), and finds the remaining differences
+afterwards. The pages are those of rebalancing (``copy_source.py``). A refill stores no progress, because the
+Merkle trees show which partitions are done.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from sadik.node.repair.exchange_comparison import ExchangeProgress
 from sadik.node.repair.exchange_messages import pack
 
 _STREAMS: Final = 4
-"""The number of pages that are under way at once."""
+"""The number of pages in flight at once."""
 
 
 class Refill:
-    """The ``PageCopier`` of one exchange with a node.
+    """The bulk copier (``PageCopier``) of one anti-entropy exchange with ``node``.
 
     Args:
         on_page: Called after each page. It raises ``Unavailable`` if the exchange must end.

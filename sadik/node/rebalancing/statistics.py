@@ -1,4 +1,4 @@
-"""The statistics of one node's part in a move."""
+"""The statistics of one node's part in a rebalancing, for operators and metrics."""
 
 from __future__ import annotations
 
@@ -13,30 +13,30 @@ _ByBucket = dict[bytes, Amount]
 
 @dataclass(frozen=True, slots=True)
 class MoveStatistics:
-    """A snapshot of one node's progress in a move.
+    """A snapshot of one node's progress in a rebalancing.
 
-    The figures are those of the current or last change of the layout. They start from 0 after a restart, but
+    The counts are those of the current or last layout change. They start from 0 after a restart, but
     partitions that were copied before still count as done.
 
     Attributes:
         step: ``copying``: new replicas get the data; ``switching``: reads go to the new replicas;
-            ``settled``: the new layout alone counts.
-        partitions_total: Partitions that the move brings to this node.
+            ``settled``: only the new layout is in force.
+        partitions_total: The partitions that this node receives.
         partitions_done: Those of them of which it has all data.
-        keys: Received by copying in this move.
-        bytes: Received by copying in this move.
-        bytes_total: An estimate of all bytes that the move brings to this node.
+        keys: The keys received by copying in this rebalancing.
+        bytes: The bytes received by copying in this rebalancing.
+        bytes_total: An estimate of all bytes that this node receives.
         bytes_per_second: The recent rate of copying.
-        bytes_per_second_max: The limit in force here; 0: none.
+        bytes_per_second_max: This node's rate limit; 0 for none.
         surplus: Former partitions that are not cleaned up yet.
-        error: The reason why the move waits, or empty.
-        partition_bytes: Stored for each partition that it is a replica of, on average.
+        error: The reason why the rebalancing waits, or empty.
+        partition_bytes: The mean size of the partitions of which this node is a replica.
         keys_received_total: By copying, since the process started.
         bytes_received_total: By copying, since the process started.
         bytes_given_back_total: Removed by cleanup, since the process started.
-        usage: The room and all data of the node. None from earlier versions.
-        work: The node's other work on many keys.
-        buckets: The data of the buckets that the request names. Empty from earlier versions.
+        usage: The node's capacity and total data. None from earlier versions.
+        work: The progress of the node's other long-running background work.
+        buckets: The amount of data in each bucket that the request names. Empty from earlier versions.
     """
 
     step: str = "settled"
