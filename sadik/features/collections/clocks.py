@@ -1,7 +1,8 @@
-"""Learns the clocks of a key's replicas before the delete of a collection that is too large to compare.
+"""Reads the replicas' hybrid clocks before the delete of a collection that is too large to compare.
 
-A delete ends the elements below its stamp. A fast clock may have stamped an element that this node lacks. But
-one of R replicas has stored it, and the hybrid clock of a replica is above all that it has stored.
+A delete hides the elements below its timestamp. A node with a fast clock may have written an element that
+this node lacks. But one of R replicas has stored that element, and a replica's hybrid clock is above
+everything that it has stored. ``reading.py`` calls this module.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _STAMP_BYTES: Final = 8
 
 
 class ReplicaClocks:
-    """Asks other replicas for their latest stamp, and answers that question."""
+    """Requests the latest timestamp of other replicas (CLOCK), and serves such requests."""
 
     def __init__(self, hybrid: HybridClock, peers: Peers) -> None:
         self._hybrid, self._peers = hybrid, peers
@@ -31,23 +32,24 @@ class ReplicaClocks:
         """Advance this node's clock to those of some replicas.
 
         Args:
-            done: Called once enough have answered, or all have failed. The write then misses its quorum, too.
+            done: Called once enough replicas have responded, or no response is outstanding. If too few
+                responded, the write will miss its quorum too.
         """
         need, others = replicas
-        left = len(others)
-        if need <= 0 or not left:
+        outstanding = len(others)
+        if need <= 0 or not outstanding:
             done()
             return
 
         def on_answer(outcome: bytes | Exception) -> None:
-            nonlocal need, left
+            nonlocal need, outstanding
             if need <= 0:
                 return
             if isinstance(outcome, bytes):
                 with suppress(ClockError):
                     self._hybrid.observe(int.from_bytes(outcome[:_STAMP_BYTES], "little"))
-            need, left = need - isinstance(outcome, bytes), left - 1
-            if need <= 0 or not left:
+            need, outstanding = need - isinstance(outcome, bytes), outstanding - 1
+            if need <= 0 or not outstanding:
                 done()
 
         for node in others:

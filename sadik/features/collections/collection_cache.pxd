@@ -54,17 +54,17 @@ cdef class CollectionCache(WriteObserver):
 
     @cython.locals(cached=CacheEntry, collection=CollectionIndex)
     cpdef CacheEntry get(self, bytes digest)
-    @cython.locals(cached=CacheEntry, found=CollectionIndex)
+    @cython.locals(cached=CacheEntry, collection=CollectionIndex)
     cpdef CacheEntry current(self, key, int kind, now_ms)
     @cython.locals(cached=CacheEntry)
     cpdef CacheEntry find(self, bytes name, bytes digest, int kind, uint64_t floor)
-    @cython.locals(reading=CollectionLoad, found=CollectionIndex)
-    cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, floor, bint first_page_only=*)
-    cdef bint _raise_floor(self, CollectionIndex found, uint64_t floor) except -1
-    cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, floor)
-    @cython.locals(made=CollectionIndex)
+    @cython.locals(reading=CollectionLoad, existing=CollectionIndex)
+    cpdef CollectionIndex read_small(self, bytes name, bytes digest, kind, cleared_at, bint first_page_only=*)
+    cdef bint _raise_floor(self, CollectionIndex collection, uint64_t cleared_at) except -1
+    cdef CollectionLoad _begin(self, bytes name, bytes digest, kind, cleared_at)
+    @cython.locals(collection=CollectionIndex)
     cdef bint _read_page(self, CollectionLoad reading, count) except -1
-    cdef bint _read_record(self, key, CollectionIndex found) except -1
+    cdef bint _read_record(self, key, CollectionIndex collection) except -1
     @cython.locals(oldest=CacheEntry)
     cdef _touch(self, bytes digest, CacheEntry cached)
     @cython.locals(size=Py_ssize_t, order_bytes=Py_ssize_t)

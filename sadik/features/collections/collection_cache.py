@@ -1,9 +1,14 @@
 """The cache of whole collections, for commands that need all elements or their order.
 
-A collection is read from the engine when it is first asked for, and kept up to date by each write from then
-on (``kernels.collection_index``). The order of a large collection is an index like that of the keys, so only
-``--memory-max`` limits it. Small collections, and long names and values, are a cache with a limit of its own,
-which the second-chance algorithm keeps.
+A collection is loaded from the engine on first use, and every write keeps it up to date from then on
+(``kernels.collection_index``). Transactions and quorum reads (``reading.py``) use the cache.
+
+The *order* of a collection is its in-memory index. That of a large collection is treated like the key index,
+so only ``--memory-max`` limits it. Small collections, and *spare* bytes (long names and values, which can be
+reread from disk), have their own limit, which second-chance eviction enforces.
+
+An element's digest consists of the first ``half`` of its key's digest, and a ``low`` half of its own.
+Elements up to a collection's clear timestamp (``floor``) are hidden.
 
 This module is compiled (``collection_cache.pxd``).
 """
@@ -46,21 +51,21 @@ _SEARCH_BYTES: Final = 4 * 1024 * 1024
 _PAGE_KEYS: Final = 2048
 """The number of elements that one step reads, in about a millisecond."""
 _FIRST_KEYS: Final = 64
-"""Elements of the first page. Most collections are small, and a page takes room for all that it may hold."""
+"""The size of the first page. Most collections are small, and a page allocates its full capacity."""
 _PAGE_BYTES: Final = 1024 * 1024
 _SHED_MAX: Final = 4096
 _TIGHT_SHARE: Final = 1 / 16
-"""Small collections keep this share of the cache near the memory limit."""
+"""Near the node's memory limit, small collections keep this share of the cache."""
 _SPARSE_RECORDS: Final = 16
 """A collection with more stored records per live element is mostly tombstones."""
 _LARGE_BYTES: Final = 256 * 1024
 """A collection of this size counts as large. A smaller one without tombstones loads in a millisecond."""
 _LONG_BYTES: Final = 32
-"""A name or value is worth a read of the disk if that saves this much memory."""
+"""A name or value may be left on disk if that saves at least this many bytes of memory."""
 _KEPT_BYTES: Final = 16 << 20
 """One collection keeps at most this many bytes of long names and values in memory."""
 _SPARE_BYTES_MIN: Final = 64 * 1024
-"""With this many bytes of long names and values, a cold collection loses these and keeps its order."""
+"""Eviction drops only the long names and values of a collection that has this many bytes of them."""
 _READ_BYTES_MIN: Final = 256 << 20
 """One command may read this much of a collection, or the size of the cache if that is more."""
 ORDER_BYTES: Final = 150
@@ -72,11 +77,11 @@ _NOTHING: Final = typed.View(0, -1, -1, None, None)
 @no_gc
 @cclass
 class PeerProgress:
-    """The point in a peer's changes to a collection up to which this node is up to date.
+    """How far this node has caught up with one peer's changes to a collection (``comparison.py``).
 
     Attributes:
         incarnation, mark: The incarnation of the peer's cache entry, and a sequence number in it.
-        unshared: A fingerprint of ours that it did not share, though it had nothing new; or 0.
+        unshared: This node's fingerprint, if the peer's differed although the peer had no new elements; or 0.
         other: The progress of the next peer. A short linked list takes less memory than a dictionary.
     """
 
@@ -91,12 +96,12 @@ class CacheEntry:
     """A collection in memory.
 
     Attributes:
-        size: Its part of ``CollectionCache.bytes_used``, when it was asked for last.
-        order_bytes: The memory of its order at that time, if that is large.
-        is_used: A command, also at a peer, has used the collection again, so the next eviction skips it.
-        incarnation: The incarnation of this entry. Sequence numbers (``CollectionIndex.mark``) count only
-            within it.
-        known: The first link of a chain that has one link for each other node; None for an empty chain.
+        size: Its share of ``CollectionCache.bytes_used``, as of its last use.
+        order_bytes: The memory of its order at that time if the collection is large, or else 0.
+        is_used: A local or remote command has used the collection again, so the next eviction skips it.
+        incarnation: Identifies this entry. Sequence numbers (``CollectionIndex.mark``) are valid only within
+            it.
+        known: The start of a linked list with one ``PeerProgress`` per peer; None if the list is empty.
     """
 
     def __init__(self, collection: kernel.CollectionIndex, incarnation: int) -> None:
@@ -117,16 +122,16 @@ class CacheEntry:
         return known
 
     def note(self, node: NodeId, incarnation: int, mark: int, unshared: int) -> None:
-        """Remember the last change of a peer's copy that this node has."""
+        """Record the last change of a peer's copy that this node has."""
         known = self.known_of(node)
         known.incarnation, known.mark, known.unshared = incarnation, mark, unshared
 
-    def view(self, floor: int, now_ms: int) -> typed.View:
+    def view(self, flushed_at: int, now_ms: int) -> typed.View:
         """The cached view of the key's own record, which must be loaded."""
         record, view = self.collection.record, self._view
-        if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.bottom < floor:
+        if record is not self._record or 0 <= view.expires_at_ms <= now_ms or view.bottom < flushed_at:
             assert record is not None
-            self._record, self._view = record, typed.look(record, floor, now_ms)
+            self._record, self._view = record, typed.look(record, flushed_at, now_ms)
         return self._view
 
 
@@ -148,7 +153,7 @@ class CollectionLoad:
 @no_gc
 @cclass
 class ElementReader:
-    """Reads the elements that a collection has left on disk, each by the second half of its digest."""
+    """Reads elements that a cached collection has left on disk, by the second half of their digest."""
 
     def __init__(self, cache: CollectionCache, digest: bytes) -> None:
         self._cache, self._digest = cache, digest
@@ -173,7 +178,7 @@ class CollectionCache(WriteObserver):
     Attributes:
         bytes_used: The memory of small collections, and of long names and values.
         disk_reads: The elements that commands have read from the engine.
-        keep_alive: Called during a long read, so that peers do not take this node for dead.
+        keep_alive: Called during a long read, so that peers do not consider this node dead.
     """
 
     def __init__(
@@ -193,9 +198,10 @@ class CollectionCache(WriteObserver):
         self._on_unreadable = on_unreadable
         self._hasher = hasher
         self._index = kernel.Index()
-        # The garbage collector cannot see into a collection, so a strong reference would keep a closed node.
+        # Python's cycle collector cannot see into a collection, so a strong reference would leak a closed
+        # node.
         self._proxy = weakref.proxy(self)
-        # By the first half of their elements' digests; the next one to go comes first.
+        # By the first half of the digest, in eviction order.
         self._entries: OrderedDict[bytes, CacheEntry] = OrderedDict()
         self._large: dict[bytes, kernel.CollectionIndex] = {}
         self.bytes_used = self.disk_reads = 0
@@ -211,19 +217,19 @@ class CollectionCache(WriteObserver):
 
     def orders_now(self) -> int:
         """The memory of the large collections at this moment, also of those that are being loaded."""
-        return sum([one.bytes_used() for one in self._large.values()])
+        return sum([collection.bytes_used() for collection in self._large.values()])
 
     def some(self, count: int) -> list[kernel.CollectionIndex]:
-        """Up to ``count`` large collections, and as many of the latest ones."""
+        """Return a sample: up to ``count`` large collections, and up to ``count`` of the newest entries."""
         halves = dict.fromkeys([*islice(self._large, count), *islice(reversed(self._entries), count)])
         return [self._entries[half].collection for half in halves if half in self._entries]
 
     def update(self, batch: columns.Batch) -> None:
-        """Take over the writes of a batch."""
+        """Apply the writes of a batch to the cached collections."""
         self._index.update(batch)
 
     def prefetch(self, digests: bytes) -> None:
-        """Bring the collections of some packed digests into the processor's cache."""
+        """Prefetch the collections of some packed digests into the CPU cache."""
         self._index.prefetch(digests)
 
     def has_elements(self, record: Record, bucket: Bucket, clock: Clock) -> bool:
@@ -244,7 +250,7 @@ class CollectionCache(WriteObserver):
         return len(collection) > collection.count_expired(record.now_ms)
 
     def forget_empty(self, digest: bytes) -> None:
-        """Forget the collection of a key that has ended, once it has no elements."""
+        """Evict the collection of an ended key, if it has no elements left."""
         cached = self.get(digest)
         if cached is not None and not len(cached.collection):
             self._forget(digest)
@@ -252,31 +258,33 @@ class CollectionCache(WriteObserver):
     def remove(self, digests: Sequence[bytes]) -> None:
         """Drop removed records, of elements or of keys, from the cached collections."""
         for digest in digests if len(self._index) else ():
-            found = self._index.get(digest)
-            if found is None:
+            collection = self._index.get(digest)
+            if collection is None:
                 continue
-            if not found.remove(digest):
+            if not collection.remove(digest):
                 # It may be the key's own record.
-                found.record = None
-            elif found.is_outdated:
+                collection.record = None
+            elif collection.is_outdated:
                 self._forget(digest)
             elif (cached := self._entries.get(digest[:8])) is not None:
-                # The peers still have the element, and their deltas would not bring it again.
+                # The peers still have the element, and their deltas would not resend it, so reset the
+                # progress.
                 cached.known = None
 
     def clear(self) -> None:
-        """Forget all collections, because records have gone in another way than by ``remove``."""
+        """Evict all collections, because records were removed without a call of ``remove``."""
         for half in list(self._entries):
             self._forget(half + bytes(8))
 
     def shed(self, wanted_bytes: int, ages: bool) -> None:
-        """Forget some collections, the oldest first, because the node is short of memory.
+        """Evict collections, the oldest first, because the node is short of memory.
 
-        Large collections in use stay, and small ones up to a share of the cache. A collection that is mostly
-        tombstones always stays: it would free little, and loading it again would scan them all.
+        Large collections that are in use stay, and so do small ones up to a share of the cache. A collection
+        that is mostly tombstones always stays: evicting it would free little, and reloading it would scan
+        them all.
 
         Args:
-            ages: Collections go unless they were used since the last such call.
+            ages: Also evict the collections that were not used since the last call with this flag.
         """
         records = self._engine.statistics().large_collections
         for half in list(islice(self._entries, _SHED_MAX)):
@@ -296,7 +304,7 @@ class CollectionCache(WriteObserver):
                 self._entries.move_to_end(half)
 
     def get(self, digest: bytes) -> CacheEntry | None:
-        """Return a cached collection by its key's digest. It may have elements below the present floor."""
+        """Return a cached collection by its key's digest. Its clear timestamp may be outdated."""
         collection = self._index.get(digest)
         cached: CacheEntry | None = None if collection is None else collection.holder
         return cached
@@ -306,19 +314,19 @@ class CollectionCache(WriteObserver):
         cached = self.get(key.digest)
         if cached is None:
             return None
-        found = cached.collection
-        if found.kind != kind or found.key != key.name:
+        collection = cached.collection
+        if collection.kind != kind or collection.key != key.name:
             return None
-        if found.record is None and not self._read_record(key, found):
+        if collection.record is None and not self._read_record(key, collection):
             return None
         view = cached.view(key.bucket.floor, now_ms)
-        if view.kind != kind or not self._raise_floor(found, view.bottom):
+        if view.kind != kind or not self._raise_floor(collection, view.bottom):
             return None
         self._touch(key.digest, cached)
         return cached
 
     def find(self, name: bytes, digest: bytes, kind: int, floor: int) -> CacheEntry | None:
-        """Return a cached collection above ``floor``; None if it must be loaded."""
+        """Return a cached collection as of a clear timestamp; None if it must be loaded."""
         cached = self.get(digest)
         if cached is None or cached.collection.kind != kind or cached.collection.key != name:
             return None
@@ -328,14 +336,14 @@ class CollectionCache(WriteObserver):
         return cached
 
     def read_small(
-        self, name: bytes, digest: bytes, kind: int, floor: int, first_page_only: bool = False
+        self, name: bytes, digest: bytes, kind: int, cleared_at: int, first_page_only: bool = False
     ) -> kernel.CollectionIndex | None:
         """Read a collection in one step; None if it is too large for that. Raises as ``read``."""
-        found = self._index.get(digest)
-        if found is not None and found.holder is None:
+        existing = self._index.get(digest)
+        if existing is not None and existing.holder is None:
             # Another reader has begun.
             return None
-        reading = self._begin(name, digest, kind, floor)
+        reading = self._begin(name, digest, kind, cleared_at)
         try:
             if self._read_page(reading, _FIRST_KEYS) or (
                 not first_page_only and self._read_page(reading, _PAGE_KEYS)
@@ -347,17 +355,20 @@ class CollectionCache(WriteObserver):
         self._forget(digest)
         return None
 
-    def _raise_floor(self, found: kernel.CollectionIndex, floor: int) -> bool:
-        is_raised = floor == found.floor or (floor > found.floor and found.raise_floor(floor))
-        return is_raised and not found.is_outdated
+    def _raise_floor(self, collection: kernel.CollectionIndex, cleared_at: int) -> bool:
+        is_raised = cleared_at == collection.floor or (
+            cleared_at > collection.floor and collection.raise_floor(cleared_at)
+        )
+        return is_raised and not collection.is_outdated
 
     def read(
         self, key: HashedKey, kind: int, floor: int
     ) -> Iterator[tuple[kernel.CollectionIndex, ColdRead | bool]]:
-        """Read a collection in steps. Each gives the elements so far, and True, False or the data to fetch.
+        """Load a collection page by page, and yield the elements so far with a state.
 
-        True marks the last step. The result is not ``is_whole`` if some record is unreadable, or another
-        reader has replaced it. Raises ``LimitReached`` if the node has no memory for its order.
+        The state is True for the last step, False if more follow, or a ``ColdRead`` whose data the caller
+        must fetch. The result is not ``is_whole`` if some record is unreadable, or another reader has
+        replaced it. Raises ``LimitReached`` if the node has no memory for its order.
         """
         reading, is_first = self._begin(key.name, key.digest, kind, floor), True
         while True:
@@ -375,28 +386,28 @@ class CollectionCache(WriteObserver):
                 yield reading.collection, state
             is_first = False
 
-    def _begin(self, name: bytes, digest: bytes, kind: int, floor: int) -> CollectionLoad:
-        made = kernel.CollectionIndex(name, kind, floor, amounts.add_up, self._hasher)
+    def _begin(self, name: bytes, digest: bytes, kind: int, cleared_at: int) -> CollectionLoad:
+        collection = kernel.CollectionIndex(name, kind, cleared_at, amounts.add_up, self._hasher)
         read, kept = ElementReader(self._proxy, digest), min(_KEPT_BYTES, self._bytes_max // 4)
-        made.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
+        collection.use_disk(read, _LONG_BYTES, kept, max(_READ_BYTES_MIN, self._bytes_max))
         if self._index.get(digest) is not None:
             self._forget(digest)
-        # Before the first page: writes that come in between must not be missed.
-        self._index.add(digest, made)
-        return CollectionLoad(digest, made, not self._engine.in_doubt)
+        # Register the collection before the first page, so that no write between pages is missed.
+        self._index.add(digest, collection)
+        return CollectionLoad(digest, collection, not self._engine.in_doubt)
 
     def _read_page(self, reading: CollectionLoad, count: int) -> bool:
         """Read some more elements; True if they were the last ones."""
-        made, digest = reading.collection, reading.digest
+        collection, digest = reading.collection, reading.digest
         taken, digests, name_lengths, value_lengths, names, values, last, unreadable = (
             self._engine.scan_packed(reading.after, reading.last, count, _PAGE_BYTES, (), False)
         )
-        made.load(taken, digests, names, name_lengths, values, value_lengths)
+        collection.load(taken, digests, names, name_lengths, values, value_lengths)
         if unreadable:
             reading.is_sound = False
             self.cold_reads.attempt(partial(self._report_unreadable, reading.after, last), False)
         reading.after = last
-        if self._memory.is_overfull and made.bytes_used() > self._bytes_max:
+        if self._memory.is_overfull and collection.bytes_used() > self._bytes_max:
             self._forget(digest)
             raise LimitReached(
                 "the node has no memory for the order of this collection: raise --memory-max, delete keys, "
@@ -404,16 +415,16 @@ class CollectionCache(WriteObserver):
             )
         if last < reading.last:
             return False
-        if reading.is_sound and self._index.get(digest) is made:
-            made.is_whole = True
+        if reading.is_sound and self._index.get(digest) is collection:
+            collection.is_whole = True
             self._incarnation = (self._incarnation or random_uint64(self._entropy) >> 1) + 1
-            self._touch(digest, CacheEntry(made, self._incarnation))
+            self._touch(digest, CacheEntry(collection, self._incarnation))
         return True
 
-    def _read_record(self, key: HashedKey, found: kernel.CollectionIndex) -> bool:
+    def _read_record(self, key: HashedKey, collection: kernel.CollectionIndex) -> bool:
         own = self._engine.entries(key.digest)
-        found.record = own[0].value if own else None
-        return found.record is not None
+        collection.record = own[0].value if own else None
+        return collection.record is not None
 
     def _report_unreadable(self, after: bytes, last: bytes) -> None:
         """Report the unreadable records in a range of digests."""
@@ -429,7 +440,7 @@ class CollectionCache(WriteObserver):
         if cached.order_bytes:
             self._large[digest[:8]] = cached.collection
             if cached.order_bytes > _KEPT_BYTES and cached.size:
-                # Its values in memory are too few to matter.
+                # The values that fit in memory are too small a part of so large a collection to be useful.
                 self._free_spare(cached)
         if cached.collection.holder is None:
             self._entries[digest[:8]] = cached.collection.holder = cached
@@ -484,7 +495,7 @@ class CollectionCache(WriteObserver):
 def search_elements(
     engine: Engine, bucket: Bucket, record: Record, now_ms: int, kind: int = 0
 ) -> Iterator[bytes | None]:
-    """The names of a collection's live elements. None stands for a hidden one, or for some tombstones.
+    """Yield the names of a collection's live elements, and None for a hidden one or a run of tombstones.
 
     Args:
         kind: The kind of the elements; by default that of the collection.
@@ -500,7 +511,7 @@ def search_elements(
         for entry in engine.entries(bytes(page.digests)):
             is_live = False
             if entry.value is not None and entry.name.startswith(start) and bucket.has(entry.space):
-                shown = typed.look(entry.value, view.bottom, now_ms, True)
-                is_live = shown.value is not None or shown.total is not None
+                element = typed.look(entry.value, view.bottom, now_ms, True)
+                is_live = element.value is not None or element.total is not None
             yield entry.name[len(start) :] if is_live else None
         after, count = page.last, _SEARCH_KEYS

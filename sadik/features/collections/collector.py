@@ -1,4 +1,6 @@
-"""Extends garbage collection to collections, whose elements are separate records.
+"""Extends the core's garbage collector to collections, whose elements are separate records.
+
+``__init__.py`` defines heads and ended collections. The rules are:
 
 * A value that hides elements is kept until they are removed (``sweeping.py``).
 * An expired key keeps its elements until the other replicas have confirmed its expiry (``confirming.py``).
@@ -33,16 +35,16 @@ _DELETED_MAX = 2 * _ENDED_MAX
 _ASKED_MAX = 8192
 """The search for expired keys pauses while this many keys wait for the answers of other replicas."""
 _ASK_AGAIN_MS = 5000
-"""The wait after the other replicas have not confirmed a key."""
+"""The delay before a retry, after the other replicas have failed to confirm a key's expiry."""
 
 
 class _ParentKey(NamedTuple):
     """The key of the elements that the collector is examining.
 
     Attributes:
-        bottom: Elements with a stamp up to this one are hidden.
+        bottom: Elements with a timestamp up to this one are hidden.
         is_ended: The key has a record, but no live value.
-        confirmed: The bottom without an expiry that the other replicas must confirm first.
+        confirmed: The same limit, but ignoring an expiry that the other replicas have yet to confirm.
     """
 
     name: bytes
@@ -73,9 +75,9 @@ class CollectionCollector(Collector):
         self._parent = _ParentKey(b"", 0, 0, False, 0)
         # The digests of the keys that the full scan leaves to ``expire``.
         self._unsettled: dict[bytes, None] = {}
-        # The keys that wait for other replicas, each with the time from which it may have hidden elements.
+        # The keys that await confirmation, each with the time since which it may have been hiding elements.
         self._asked: dict[bytes, int] = {}
-        # Until these times some key waits for another attempt: for any reason, and after a failed read.
+        # When the pending retries are due, or -1: those for any reason, and those after a failed read.
         self._ask_again_ms = self._retry_ms = -1
 
     @property
@@ -83,7 +85,8 @@ class CollectionCollector(Collector):
         return super().collected + self._hidden.removed
 
     def has_cleared(self, since_ms: int) -> bool:
-        # A key whose replicas are absent cannot become a tombstone during a partial proof.
+        # During a partial purge proof (``census``), a key whose replicas are unreachable cannot become a
+        # tombstone, so only the retries of failed reads count.
         again_ms = self._ask_again_ms if self._store.census is None else self._retry_ms
         is_waiting = again_ms >= 0 or any(time_ms <= since_ms for time_ms in self._asked.values())
         return super().has_cleared(since_ms) and not is_waiting and self._hidden.has_cleared(since_ms)
@@ -103,7 +106,7 @@ class CollectionCollector(Collector):
         return has_worked
 
     def _expire_keys(self, digests: bytes, first_ms: int, now_ms: int, *, is_confirmed: bool = False) -> None:
-        """Also queue the keys' hidden elements, and hold back the keys that need a confirmation."""
+        """Expire keys and queue their hidden elements, but hold back keys that need a confirmation."""
         ready, unconfirmed = [], []
         with self._read_due(digests, first_ms) as records:
             for entry, bucket in records:
@@ -123,7 +126,7 @@ class CollectionCollector(Collector):
         return super()._tombstone_for(entry, decoded, bucket, now_ms)
 
     def _must_ask(self, key: Entry, bucket: Bucket, now_ms: int) -> bool:
-        """Return True if a key has elements, and has expired by a record that other replicas must confirm."""
+        """Whether a key has elements, and an expiry that has passed and that other replicas must confirm."""
         return (
             self._has_replicas(bucket)
             and pruning.is_expired(key.value or b"", bucket.floor, now_ms)
@@ -156,7 +159,7 @@ class CollectionCollector(Collector):
             self._ask_later(failed)
             self._retry_ms = self._ask_again_ms
         if confirmed:
-            # After an error the keys have their deadlines again.
+            # After an error the keys' deadlines are scheduled again, so they are retried.
             with suppress(StorageError):
                 self._expire_keys(b"".join(confirmed), since_ms, asked_ms, is_confirmed=True)
 
@@ -168,9 +171,12 @@ class CollectionCollector(Collector):
         self._unsettled.clear()
 
     def _can_skip(self, entry: Entry, bucket: Bucket, now_ms: int) -> bool:
-        stored, own = entry.value or b"", key_bytes(entry.name)
-        if own < len(entry.name):
-            parent, stamp = self._parent_of(entry.name[:own], bucket, now_ms), versions.stamp_max(stored)
+        stored, key_length = entry.value or b"", key_bytes(entry.name)
+        if key_length < len(entry.name):
+            parent, stamp = (
+                self._parent_of(entry.name[:key_length], bucket, now_ms),
+                versions.stamp_max(stored),
+            )
             is_hidden = parent.is_ended or stamp <= parent.bottom
             if is_hidden and stamp > parent.confirmed and not versions.is_dead(stored):
                 self._unsettled[digest_in(bucket, parent.name)] = None
@@ -182,36 +188,36 @@ class CollectionCollector(Collector):
         return must_ask
 
     def _prune_entry(self, entry: Entry, bucket: Bucket, now_ms: int) -> bytes:
-        left = super()._prune_entry(entry, bucket, now_ms)
-        if not left and entry.space & ELEMENTS and self._store.proven:
+        pruned = super()._prune_entry(entry, bucket, now_ms)
+        if not pruned and entry.space & ELEMENTS and self._store.proven:
             self._tombstones.note_used([entry], bucket)
-        return left
+        return pruned
 
     # Pruning.
 
     def _prune_set(
         self, bucket: Bucket, name: bytes, stored: bytes, decoded: Decoded, now_ms: int, by_age: bool = False
     ) -> bytes:
-        if (own := key_bytes(name)) < len(name):
+        if (key_length := key_bytes(name)) < len(name):
             oldest, past, _ = self._horizons((), now_ms, by_age)
             is_timed = pruning.is_timed(decoded[1])
             prune = partial(pruning.prune_field, now_ms=now_ms) if is_timed else pruning.prune_element
-            bottom = self._parent_of(name[:own], bucket, now_ms).confirmed
+            bottom = self._parent_of(name[:key_length], bucket, now_ms).confirmed
             return prune(stored, *decoded, bottom=bottom, tombstone_horizon=oldest, entry_horizon=past)
-        left = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
+        pruned = super()._prune_set(bucket, name, stored, decoded, now_ms, by_age)
         if typed.is_typed(stored):
             oldest, past, aged = self._horizons(decoded[1], now_ms, by_age)
-            if versions.stamp_max(left) < oldest and typed.look(left, bucket.floor, now_ms).kind:
-                # Only a node that is alone knows that nobody is adding an element.
+            if versions.stamp_max(pruned) < oldest and typed.look(pruned, bucket.floor, now_ms).kind:
+                # Only a single-node cluster can be sure that no other node is adding an element.
                 is_alone = past > stamp_at(self._clock.wall_ms() + self._horizon_ms)
-                used = max(versions.stamp_max(left), self._tombstones.last_used(digest_in(bucket, name)))
+                used = max(versions.stamp_max(pruned), self._tombstones.last_used(digest_in(bucket, name)))
                 is_idle = is_alone or used < aged
-                return b"" if is_idle and not self._store.may_have_elements(bucket, name) else left
-        if left == stored or versions.all_gone_at(stored) > 0:
-            return left
+                return b"" if is_idle and not self._store.may_have_elements(bucket, name) else pruned
+        if pruned == stored or versions.all_gone_at(stored) > 0:
+            return pruned
         # A value that hides elements stays until they are gone, or a new collection would show them.
-        before, after = (typed.look(version, bucket.floor, now_ms).bottom for version in (stored, left))
-        return stored if after < before and self._store.may_have_elements(bucket, name) else left
+        before, after = (typed.look(version, bucket.floor, now_ms).bottom for version in (stored, pruned))
+        return stored if after < before and self._store.may_have_elements(bucket, name) else pruned
 
     def _parent_of(self, key: bytes, bucket: Bucket, now_ms: int) -> _ParentKey:
         if self._parent[:2] != (key, now_ms):
@@ -227,7 +233,7 @@ class CollectionCollector(Collector):
     def _write(self, changes: Changes, now_ms: int) -> Changes:
         """Also count the expiry of a field as a use of its hash."""
         changes = super()._write(changes, now_ms)
-        ended = [entry for entry, left in changes if entry.space & ELEMENTS and versions.is_dead(left)]
+        ended = [entry for entry, pruned in changes if entry.space & ELEMENTS and versions.is_dead(pruned)]
         expired = [entry for entry in ended if pruning.has_expired(entry.value or b"", now_ms)]
         for fields in by_space(expired).values():
             self._tombstones.note_used(fields, self._store.buckets.of(fields[0].name))

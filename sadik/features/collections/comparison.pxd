@@ -23,10 +23,10 @@ cdef class OtherReplicas:
     cdef list _by_partition
     cdef dict _distinct
 
-    @cython.locals(found=tuple, partition=Py_ssize_t)
-    cpdef tuple of(self, bytes place)
+    @cython.locals(replicas=tuple, partition=Py_ssize_t)
+    cpdef tuple of(self, bytes key_digest)
     @cython.locals(need=Py_ssize_t, others=tuple)
-    cpdef bint is_enough(self, bytes place, node) except -1
+    cpdef bint is_enough(self, bytes key_digest, node) except -1
 
 
 @cython.final
@@ -47,22 +47,27 @@ cdef class CollectionComparer:
     cdef tuple _last
     cdef Peers _peers
 
-    @cython.locals(owner=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple, need=Py_ssize_t, asked=list)
+    @cython.locals(
+        key_record=Record, cached=CacheEntry, covered=set, by_node=dict, replicas=OtherReplicas, others=tuple,
+        need=Py_ssize_t, asked=list
+    )
     cpdef set compare(self, routes, bucket, dict wanted, quorum_sizes, done, fail)
-    @cython.locals(one=CollectionComparison, known=PeerProgress, questions=list)
+    @cython.locals(comparison=CollectionComparison, progress=PeerProgress, requests=list)
     cpdef ask(self, node, list asked)
-    cdef _count(self, CollectionComparison one, bint is_known)
+    cdef _count(self, CollectionComparison comparison, bint is_known)
     cdef _give_up(self, list asked)
     @cython.locals(asked=list, known=list, answers=tuple, at=Py_ssize_t, frame=frames.Frame)
     cpdef _on_answers(self, replies)
     @cython.locals(state=int, unshared=uint64_t, is_repeated=bint)
     cdef bint _take(self, node, CollectionComparison asked, answer) except -1
-    @cython.locals(cached=CacheEntry, is_same=bint, found=CollectionIndex, record=uint64_t, fingerprint=uint64_t)
-    cdef _answer(self, question)
-    @cython.locals(cache=CollectionCache, cached=CacheEntry, kind=int, floor=uint64_t, store=BatchStore)
-    cdef CacheEntry _refreshed(self, question)
+    @cython.locals(
+        cached=CacheEntry, is_same=bint, collection=CollectionIndex, record=uint64_t, fingerprint=uint64_t
+    )
+    cdef _answer(self, request)
+    @cython.locals(cache=CollectionCache, cached=CacheEntry, kind=int, cleared_at=uint64_t, store=BatchStore)
+    cdef CacheEntry _refreshed(self, request)
     @cython.locals(frame=frames.Frame)
     cpdef _on_questions(self, messages)
     cpdef OtherReplicas replicas(self, routes, Bucket bucket, quorum_sizes)
-    cdef _end_if_decided(self, CollectionComparison one)
-    cdef bint _is_stalled(self, CollectionComparison one) except -1
+    cdef _end_if_decided(self, CollectionComparison comparison)
+    cdef bint _is_stalled(self, CollectionComparison comparison) except -1

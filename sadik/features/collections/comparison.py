@@ -1,7 +1,9 @@
-"""Asks whether other replicas have the same elements in a collection.
+"""The fast path of a collection's quorum read: a fingerprint check, with deltas for recent writes.
 
-All questions of a transaction go to each node in one small message. Usually the replicas agree, and a
-question costs one fingerprint. If they differ, ``reading.py`` finds the elements that differ.
+``reading.py`` calls this module. All of a transaction's ``DeltaRequest``s for one node travel in one small
+NEWS message. Usually the replicas agree, and a request costs one fingerprint. Otherwise the replica sends the
+elements written since the requester's *mark*, a sequence number in the replica's cache entry. If it cannot,
+``reading.py`` falls back to the *comparison by parts*, which finds the differing elements.
 
 This module is compiled (``comparison.pxd``).
 """
@@ -35,7 +37,7 @@ from sadik.storage.cold_reads import ColdRead
 log = logging.getLogger("sadik.coordinator")
 
 _PATIENCE_NS: Final = 500_000_000
-"""After this long and a round trip the comparison by parts begins. Its error names the silent nodes."""
+"""After this timeout plus a round trip, the comparison by parts takes over. Its error names silent nodes."""
 _SKEW_MS: Final = 1000
 """The assumed bound on the skew between the clocks of two nodes."""
 _ITEM_BYTES_MAX: Final = 256 * 1024
@@ -44,13 +46,15 @@ _ITEM_BYTES_MAX: Final = 256 * 1024
 _QUESTIONS: Final = Kind.NEWS.value
 _ANSWERS: Final = Kind.NEWS | REPLY
 _UNLIKE, _SAME, _NEWS = range(3)
-"""The answers. UNLIKE asks for a comparison by parts. SAME says that the receiver shows the same elements.
-NEWS brings all elements that the asker does not know yet.
+"""The states of a ``CollectionDelta``.
+
+``_UNLIKE`` asks for a comparison by parts. ``_SAME`` says that the replica has the same visible elements.
+``_NEWS`` comes with all elements that the requester does not know yet.
 """
 
 Done = Callable[[CollectionRef, bool], None]
 Replicas = tuple[int, tuple[NodeId, ...]]
-"""The number of answers needed from other nodes, and the other live primaries if this node is one."""
+"""The number of responses needed from other nodes, and the other live primaries if this node is one."""
 
 
 class DeltaRequest(Packed, array_like=True, frozen=True, gc=False):
@@ -74,7 +78,7 @@ class CollectionDelta(Packed, array_like=True, frozen=True, gc=False):
 
 
 class DeltaRequests(Packed, array_like=True, frozen=True):
-    """The questions of one transaction, in a NEWS message."""
+    """The requests of one transaction to one node, which are the payload of a NEWS message."""
 
     questions: tuple[DeltaRequest, ...]
 
@@ -86,7 +90,7 @@ class CollectionDeltas(Packed, array_like=True, frozen=True):
 
 
 class OtherReplicas:
-    """The replicas that this node may ask for the reads of one bucket, with one quorum, under some routes."""
+    """By partition, the replicas that this node can ask, for one bucket, read quorum and set of routes."""
 
     def __init__(self, routes: Routes, bucket: Bucket, quorum_sizes: QuorumSizes) -> None:
         view = routes.view
@@ -104,26 +108,26 @@ class OtherReplicas:
         # Most partitions have the same replicas as others, and then share one object.
         self._distinct: dict[Replicas, Replicas] = {}
 
-    def of(self, place: bytes) -> Replicas:
-        partition = (place[0] << 8 | place[1]) >> self._shift
-        found = self._by_partition[partition]
-        if found is None:
-            found = self._quorum_of(partition)
-            found = self._by_partition[partition] = self._distinct.setdefault(found, found)
-        return found
+    def of(self, key_digest: bytes) -> Replicas:
+        partition = (key_digest[0] << 8 | key_digest[1]) >> self._shift
+        replicas = self._by_partition[partition]
+        if replicas is None:
+            replicas = self._quorum_of(partition)
+            replicas = self._by_partition[partition] = self._distinct.setdefault(replicas, replicas)
+        return replicas
 
-    def is_enough(self, place: bytes, node: NodeId) -> bool:
+    def is_enough(self, key_digest: bytes, node: NodeId) -> bool:
         """True if this node and ``node`` are primaries of a key, and together make its read quorum."""
-        need, others = self.of(place)
+        need, others = self.of(key_digest)
         return need == 1 and node in others
 
 
 class CollectionComparison:
-    """Counts the replicas that know no more of a collection than this node, until there are ``need``.
+    """One quorum read of a collection, which succeeds once ``need`` replicas have nothing more to add.
 
     Args:
-        done: Gets True if these replicas show the same, and False if they have sent news.
-        fail: Called instead if too few have answered, or the collection has left memory.
+        done: Gets True if those replicas had the same elements, and False if they sent newer ones.
+        fail: Called instead if too few responses count, or the collection was evicted from the cache.
     """
 
     def __init__(
@@ -175,34 +179,34 @@ class CollectionComparer:
         done: Done,
         fail: Callable[[CollectionRef], None],
     ) -> set[bytes]:
-        """Ask for collections and the records of their keys. New elements are merged into the collections.
+        """Compare collections and their keys' records with other replicas, and merge newer elements.
 
         Args:
-            done, fail: See ``CollectionComparison``. ``fail`` is called at once if a collection cannot be
-                asked for.
+            done, fail: See ``CollectionComparison``. ``fail`` is called immediately for a collection that is
+                not cached, or has too few live replicas.
         Returns:
-            The digests of the other keys.
+            The digests of the keys for which ``fail`` was not called immediately.
         """
         replicas, covered = self.replicas(routes, bucket, quorum_sizes), set()
         by_node: dict[NodeId, list[CollectionComparison]] = {}
-        for reference, owner in wanted.items():
-            need, others = replicas.of(owner.digest)
-            cached = None if owner.is_foreign else self._cache.get(owner.digest)
+        for reference, key_record in wanted.items():
+            need, others = replicas.of(key_record.digest)
+            cached = None if key_record.is_foreign else self._cache.get(key_record.digest)
             if cached is None or len(others) < need:
                 fail(reference)
                 continue
-            covered.add(owner.digest)
+            covered.add(key_record.digest)
             if need <= 0:
                 done(reference, True)
                 continue
-            if owner.base and not cached.collection.record_print:
-                cached.collection.record = owner.base
-            one = CollectionComparison(reference, cached, others, need, done, fail)
+            if key_record.base and not cached.collection.record_print:
+                cached.collection.record = key_record.base
+            comparison = CollectionComparison(reference, cached, others, need, done, fail)
             for node in others:
                 asked = by_node.get(node)
                 if asked is None:
                     asked = by_node[node] = []
-                asked.append(one)
+                asked.append(comparison)
         for node, asked in by_node.items():
             self.ask(node, asked)
         return covered
@@ -212,60 +216,62 @@ class CollectionComparer:
             self._routes, self._known = routes, {}
         elif self._last[0] is bucket and self._last[1] is bucket.n and self._last[2] is quorum_sizes:
             return self._last[3]  # type: ignore[no-any-return]
-        place = routes.choice.rule(bucket), quorum_sizes.r, quorum_sizes.pr
-        if place not in self._known:
-            self._known[place] = OtherReplicas(routes, bucket, quorum_sizes)
-        self._last = bucket, bucket.n, quorum_sizes, self._known[place]
-        return self._known[place]
+        cache_key = routes.choice.rule(bucket), quorum_sizes.r, quorum_sizes.pr
+        if cache_key not in self._known:
+            self._known[cache_key] = OtherReplicas(routes, bucket, quorum_sizes)
+        self._last = bucket, bucket.n, quorum_sizes, self._known[cache_key]
+        return self._known[cache_key]
 
     def ask(self, node: NodeId, asked: list[CollectionComparison]) -> None:
-        """Send some questions to a node in one message."""
-        request, questions = self._peers.next_request(), []
-        for one in asked:
-            known = one.cached.known_of(node)
-            questions.append(
+        """Send the requests of some comparisons to a node in one message."""
+        request, requests = self._peers.next_request(), []
+        for comparison in asked:
+            progress = comparison.cached.known_of(node)
+            requests.append(
                 DeltaRequest(
-                    one.digest,
-                    one.cached.collection.kind,
-                    one.record,
-                    one.fingerprint,
-                    known.incarnation,
-                    known.mark,
+                    comparison.digest,
+                    comparison.cached.collection.kind,
+                    comparison.record,
+                    comparison.fingerprint,
+                    progress.incarnation,
+                    progress.mark,
                 )
             )
-        if self._peers.send(node, _QUESTIONS, request, (encode(DeltaRequests(tuple(questions))),)):
+        if self._peers.send(node, _QUESTIONS, request, (encode(DeltaRequests(tuple(requests))),)):
             self._asked[request] = node, asked, monotonic_ns(self._store.clock)
         else:
             self._give_up(asked)
 
-    def _count(self, one: CollectionComparison, is_known: bool) -> None:
+    def _count(self, comparison: CollectionComparison, is_known: bool) -> None:
         """Count one node's answer, and end the comparison once its result is known."""
-        one.open -= 1
-        one.need -= is_known
-        one.has_miss |= not is_known
-        self._end_if_decided(one)
+        comparison.open -= 1
+        comparison.need -= is_known
+        comparison.has_miss |= not is_known
+        self._end_if_decided(comparison)
 
-    def _end_if_decided(self, one: CollectionComparison) -> None:
-        if not one.is_ended and (one.need <= 0 or one.open < one.need or self._is_stalled(one)):
-            one.is_ended = True
-            if one.need <= 0 and self._cache.get(one.digest) is not None:
-                one.done(one.reference, one.is_same)
+    def _end_if_decided(self, comparison: CollectionComparison) -> None:
+        if not comparison.is_ended and (
+            comparison.need <= 0 or comparison.open < comparison.need or self._is_stalled(comparison)
+        ):
+            comparison.is_ended = True
+            if comparison.need <= 0 and self._cache.get(comparison.digest) is not None:
+                comparison.done(comparison.reference, comparison.is_same)
             else:
-                one.fail(one.reference)
+                comparison.fail(comparison.reference)
 
-    def _is_stalled(self, one: CollectionComparison) -> bool:
-        """Return True if an answer has not counted and a replica is silent. Waiting is then in vain."""
-        return one.has_miss and any(self._peers.is_silent(node) for node in one.nodes)
+    def _is_stalled(self, comparison: CollectionComparison) -> bool:
+        """Whether one response has not counted and another replica is silent, so that waiting is futile."""
+        return comparison.has_miss and any(self._peers.is_silent(node) for node in comparison.nodes)
 
     def _give_up(self, asked: list[CollectionComparison]) -> None:
-        for one in asked:
-            self._count(one, False)
+        for comparison in asked:
+            self._count(comparison, False)
 
     def on_tick(self, now_ns: int) -> None:
         extra_ms_to, overdue = self._peers.limits.extra_ms_to, []
         for request, (node, asked, sent_ns) in list(self._asked.items()):
-            for one in asked:
-                self._end_if_decided(one)
+            for comparison in asked:
+                self._end_if_decided(comparison)
             late_ns = now_ns - sent_ns - _PATIENCE_NS
             if late_ns >= 0 and late_ns >= extra_ms_to(node) * 1_000_000:
                 overdue.append(request)
@@ -298,22 +304,24 @@ class CollectionComparer:
                 self._count(asked[at], known[at])
 
     def _take(self, node: NodeId, asked: CollectionComparison, answer: CollectionDelta) -> bool:
-        """Merge the elements of an answer; returns whether this node now knows all that the other does."""
+        """Merge a response's elements. Returns whether this node now has all that the other node has."""
         state = answer.state
         if state not in (_SAME, _NEWS):
             return False
         unshared = 0
         if answer.items:
             for key, name, _ in answer.items:
-                known = asked.cached.collection
-                if key[:8] != asked.digest[:8] or not is_element(known.key, key, name, known.hasher):
+                collection = asked.cached.collection
+                if key[:8] != asked.digest[:8] or not is_element(
+                    collection.key, key, name, collection.hasher
+                ):
                     raise ProtocolError("an element of another collection")
             asked.is_same = False
             if max(self._store.merge_items(answer.items)) > replica.KNOWN:
                 return False
         elif state == _NEWS:
             unshared = asked.fingerprint
-        # The same difference twice is no write on its way. The comparison by parts repairs it.
+        # The same unexplained difference twice is not a write in flight. The comparison by parts repairs it.
         is_repeated = unshared != 0 and asked.cached.known_of(node).unshared == unshared
         asked.cached.note(node, answer.incarnation, answer.mark, unshared)
         return not is_repeated or self._is_near_expiry(asked.cached)
@@ -328,14 +336,14 @@ class CollectionComparer:
         for node, frame in messages:
             request, payload = frame.request, frame.payload
             try:
-                questions = decoded(payload, DeltaRequests).questions
+                requests = decoded(payload, DeltaRequests).questions
             except ProtocolError as error:
                 log.warning("node %s sent malformed questions on collections: %s", node, error)
                 continue
             cold_reads = self._store.cold_reads
             cold_reads.defers = True
             try:
-                answers = CollectionDeltas(tuple([self._answer(one) for one in questions]))
+                answers = CollectionDeltas(tuple([self._answer(delta_request) for delta_request in requests]))
             except ColdRead as cold:
                 cold_reads.defers = False
                 cold_reads.defer_messages(cold, [(node, frame)], self._on_questions)
@@ -344,47 +352,49 @@ class CollectionComparer:
                 cold_reads.defers = False
             self._peers.send(node, _ANSWERS, request, (encode(answers),))
 
-    def _answer(self, question: DeltaRequest) -> CollectionDelta:
-        cached, record, fingerprint = self._cache.get(question.digest), question.record, question.fingerprint
+    def _answer(self, request: DeltaRequest) -> CollectionDelta:
+        cached, record, fingerprint = self._cache.get(request.digest), request.record, request.fingerprint
         if cached is not None and cached.collection.next_expiry() >= 0:
             cached.collection.expire(wall_ms(self._store.clock))
         is_same = cached is not None and cached.collection.fingerprint == fingerprint
         if cached is None or not is_same or cached.collection.record_print != record:
-            cached = self._refreshed(question)
+            cached = self._refreshed(request)
             if cached is None or cached.collection.record_print != record:
                 return CollectionDelta(_UNLIKE)
             is_same = cached.collection.fingerprint == fingerprint
         cached.is_used = True
-        found = cached.collection
-        if found.kind != question.kind or not record:
+        collection = cached.collection
+        if collection.kind != request.kind or not record:
             return CollectionDelta(_UNLIKE)
         if is_same:
-            return CollectionDelta(_SAME, cached.incarnation, found.mark())
-        changed = found.since(question.mark) if question.incarnation == cached.incarnation else None
+            return CollectionDelta(_SAME, cached.incarnation, collection.mark())
+        changed = collection.since(request.mark) if request.incarnation == cached.incarnation else None
         if changed is None:
             return CollectionDelta(_UNLIKE)
-        keys = b"".join([question.digest[:8] + low for low in changed])
+        keys = b"".join([request.digest[:8] + low for low in changed])
         entries = self._store.engine.entries(keys, _ITEM_BYTES_MAX)
-        items = tuple([(one.digest, one.name, one.value) for one in entries if one.value is not None])
+        items = tuple(
+            [(entry.digest, entry.name, entry.value) for entry in entries if entry.value is not None]
+        )
         if len(items) < len(changed):
             return CollectionDelta(_UNLIKE)
-        return CollectionDelta(_NEWS, cached.incarnation, found.mark(), items)
+        return CollectionDelta(_NEWS, cached.incarnation, collection.mark(), items)
 
-    def _refreshed(self, question: DeltaRequest) -> CacheEntry | None:
-        """The collection of a question above its present floor. A small one is read into memory."""
-        store, cache, place = self._store, self._cache, question.digest
-        entries = store.engine.entries(place)
+    def _refreshed(self, request: DeltaRequest) -> CacheEntry | None:
+        """Return the requested collection as of its key's current record. A small one is loaded first."""
+        store, cache, key_digest = self._store, self._cache, request.digest
+        entries = store.engine.entries(key_digest)
         if not entries or (record := entries[0].value) is None:
             return None
         name = entries[0].name
         bucket, now_ms = store.bucket(name[1 : 1 + name[0]]), wall_ms(store.clock)
-        kind, _, floor, _, _, _, _ = typed.glance(record, bucket.floor, now_ms, False)
-        if kind != question.kind:
+        kind, _, cleared_at, _, _, _, _ = typed.glance(record, bucket.floor, now_ms, False)
+        if kind != request.kind:
             return None
         try:
-            if cache.get(place) is None:
-                cache.read_small(name, place, kind, floor)
-            cached = cache.find(name, place, kind, floor)
+            if cache.get(key_digest) is None:
+                cache.read_small(name, key_digest, kind, cleared_at)
+            cached = cache.find(name, key_digest, kind, cleared_at)
         except LimitReached:
             return None
         if cached is not None:
@@ -393,10 +403,10 @@ class CollectionComparer:
         return cached
 
 
-def is_element(key: bytes, place: bytes, name: bytes, hasher: Hasher | None) -> bool:
-    """Whether ``name`` is an element of the key with the name ``key``, and has the digest ``place``."""
+def is_element(key: bytes, element_digest: bytes, name: bytes, hasher: Hasher | None) -> bool:
+    """Whether ``name`` is an element of the key named ``key``, and matches ``element_digest``."""
     # The first half of the digest is that of the key, and may depend on the key's tag.
-    return name.startswith(key) and digest.name_digest(name, b"", hasher)[8:] == place[8:]
+    return name.startswith(key) and digest.name_digest(name, b"", hasher)[8:] == element_digest[8:]
 
 
 def _ignore(peer: Identity) -> None:

@@ -1,7 +1,7 @@
-"""Asks the other primaries for the record of an expired collection, before its elements are removed.
+"""Confirms a collection's expiry with the other primaries before ``collector.py`` removes its elements.
 
-This replica may have missed a later expiry, for example while it was stopped. Reads hide the elements at
-once, because a later expiry shows them again. A removal cannot be taken back.
+This replica may have missed an EXPIRE that extended the TTL, for example while it was stopped. Reads can hide
+the elements immediately, because the later expiry makes them visible again. A removal cannot be undone.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ from sadik.node.quorums.selection import sites_with_quorum
 from sadik.storage.engine import Entry
 
 Confirmed = Callable[[list[bytes], list[bytes]], None]
-"""Gets the digests of the keys that this replica now knows as well as the others do, and the other ones."""
+"""A callback that gets the digests of the keys that were confirmed, and of those that were not."""
 
 
 class ExpiryConfirmer:
     """Reads the records of keys from all primaries that are up, and merges the answers into this replica.
 
-    These primaries must be a majority. A mere quorum would miss an EXPIRE that is still on a slow link. With
-    ``w=local`` they must also leave out no site's quorum, because a cut-off site may be renewing the key.
+    These primaries must be a majority. Waiting for just a quorum would miss an EXPIRE that is still on a slow
+    link. With ``w=local`` the unreachable primaries must also not form a quorum in any site, because a
+    partitioned site may be extending the key's TTL.
     """
 
     def __init__(self, batches: Batches, store: Store) -> None:
@@ -44,15 +45,15 @@ class ExpiryConfirmer:
         return not self._batches.view.holds_alone
 
     def confirm(self, keys: Sequence[Entry], done: Confirmed) -> list[bytes]:
-        """Ask for some keys. Returns those with too few live replicas; ``done`` gets each other key once."""
+        """Read some keys. Returns those with too few live replicas; ``done`` gets each other key once."""
         view, groups = self._batches.view, defaultdict(list)
         unreachable: list[bytes] = []
         for entry in keys:
             bucket = self._store.buckets.of(entry.name)
             targets = view.targets(bucket.properties.n, bucket.name)
             primaries = targets.primaries[view.partition_of(entry.digest)].tolist()
-            down = [view.sites[one] for one in primaries if not view.up[one]]
-            live, sites = targets.n - len(down), [view.sites[one] for one in primaries]
+            down = [view.sites[primary] for primary in primaries if not view.up[primary]]
+            live, sites = targets.n - len(down), [view.sites[primary] for primary in primaries]
             if 2 * live > targets.n and not (
                 bucket.properties.w == "local" and sites_with_quorum(down, sites)
             ):
@@ -70,12 +71,12 @@ class ExpiryConfirmer:
             )
         return unreachable
 
-    def _on_read(self, keys: list[HashedKey], done: Confirmed, flight: Flight, news: News) -> None:
+    def _on_read(self, keys: list[HashedKey], done: Confirmed, flight: Flight, remote_sets: News) -> None:
         batch = flight.batch
         answered = {i for i in range(len(keys)) if i not in batch.errors and batch.places[i] != columns.END}
-        items = [(keys[i].digest, keys[i].name, stored) for i, stored in news.items() if stored]
+        items = [(keys[i].digest, keys[i].name, stored) for i, stored in remote_sets.items() if stored]
         if items and not repair_own(self._store, items):
-            answered -= news.keys()
+            answered -= remote_sets.keys()
         done(
             [key.digest for i, key in enumerate(keys) if i in answered],
             [key.digest for i, key in enumerate(keys) if i not in answered],

@@ -1,4 +1,4 @@
-"""The guards of watched keys (``commands/watching.py``).
+"""Guards, the short leases on watched keys that ``commands/watching.py`` takes for an EXEC.
 
 A guard exists only in the memory of the key's coordinator. It expires, because its holder may have died.
 """
@@ -28,7 +28,7 @@ class Guards:
         return digest in self._ends_ns
 
     def all(self) -> set[tuple[bytes, int]]:
-        """Return the present guards, each as a tuple that differs from that of any later guard."""
+        """Return the current guards, each as a tuple that differs from that of any later guard."""
         return set(self._ends_ns.items())
 
     def take(self, digest: bytes) -> None:

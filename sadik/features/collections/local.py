@@ -39,7 +39,7 @@ class LocalCollections(Feature):
         await until(lambda: not self.guards.all(), timeout_ms)
 
     def _refuse_guard(self, bucket: bytes, key: bytes) -> None:
-        """Refuse a new guard, unless the key has no other coordinator."""
+        """Reject a new guard during shutdown, unless the key has no other coordinator."""
         node = self._node
         if not node.health.is_stopping or node.routing.route(bucket, key, single=True) is not None:
             raise Misrouted(f"node {node.id} stops; nothing was done, try again")

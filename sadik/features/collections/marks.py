@@ -1,8 +1,8 @@
-"""Version numbers of watched keys, called marks. A key gets a new mark when it really changes.
+"""Marks, the version numbers that WATCH compares. A key gets a new mark when it really changes.
 
-A set stores a member again that it has already, so that the member survives a concurrent remove. A sorted set
-does the same for an unchanged score. As in Redis, these writes are no changes, nor are those of a stream's
-consumer groups.
+Adding an existing member to a set stores it again, so that it survives a concurrent remove. A sorted set does
+the same for an unchanged score. As in Redis, these writes do not count as changes, and neither do writes to a
+stream's consumer groups.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from sadik.node.data.change_feed import ChangeFeed
 from sadik.node.data.items import key_bytes, token_of
 
 MARKS_MAX: Final = 65_536
-"""The most marks that a node keeps. It forgets the oldest one first, and that mark's EXEC then fails."""
+"""The most marks that a node keeps. It evicts the oldest first, and that mark's EXEC then fails."""
 
 
 class WatchMarks:
     """Gives out the marks that WATCH compares, and drops a mark when its key changes.
 
     Args:
-        run: A random number of this run of the node, so that no other run gives the same marks.
+        run: A random number for this run of the node, so that marks are not reused after a restart.
     """
 
     def __init__(self, feed: ChangeFeed, cache: CollectionCache, run: int) -> None:
@@ -58,12 +58,12 @@ class WatchMarks:
         return mark
 
     def is_own(self, text: str) -> bool:
-        """Whether a text of WATCH begins with a mark from this run of the node."""
+        """Whether a WATCH token begins with a mark from this run of the node."""
         number = text.partition(" ")[0]
         return number.isdecimal() and len(number) < 21 and 0 <= int(number) - self._least < 1 << 40
 
     def forget(self, digest: bytes) -> None:
-        """Note that a key has changed, or one of its elements."""
+        """Invalidate a key's mark, because the key or one of its elements has changed."""
         if self._marks.pop(token := token_of(digest), None):
             self._feed.leave(token, self._on_change)
 
@@ -76,8 +76,10 @@ class WatchMarks:
         cached = self._cache.get(digest)
         if cached is None or cached.collection.kind not in (typed.SET, typed.SORTED):
             return False
-        known = cached.collection
-        written = kernel.CollectionIndex(known.key, known.kind, known.floor, amounts.add_up, known.hasher)
+        collection = cached.collection
+        written = kernel.CollectionIndex(
+            collection.key, collection.kind, collection.floor, amounts.add_up, collection.hasher
+        )
         written.put(digest, name, stored)
-        member = name[len(known.key) + 1 :]
-        return member in written and written.get(member) == known.get(member)
+        member = name[len(collection.key) + 1 :]
+        return member in written and written.get(member) == collection.get(member)

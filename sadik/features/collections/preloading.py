@@ -1,7 +1,7 @@
-"""Loads the order of large lists, sorted sets and streams before a command needs it.
+"""A background worker that loads large lists, sorted sets and streams into the collection cache.
 
-Millions of elements take longer to load than a request may wait. They are on disk only after a restart, and
-if clients have only added to them.
+Loading the index of millions of elements takes longer than a request may wait. Such a collection is uncached
+only after a restart, or if clients have done nothing but add to it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _RECORDS_MIN: Final = 100_000
 _PAUSE_S: Final = 1.0
 _AGAIN_NS: Final = 60_000_000_000
 _MEMORY_SHARE: Final = 0.85
-"""No order is loaded beyond this part of the memory limit, because the node would soon drop it."""
+"""Nothing is loaded beyond this share of the memory limit, because the node would soon evict it."""
 
 
 class Preloader(BackgroundWorker):
@@ -55,7 +55,7 @@ class Preloader(BackgroundWorker):
         store = self._store
         if self._cache.get(digest) is not None:
             return
-        for name in [one.name for one in store.engine.scan(*range_of(digest), 1) if one.value]:
+        for name in [entry.name for entry in store.engine.scan(*range_of(digest), 1) if entry.value]:
             bucket, key = store.buckets.of(name), name[3 + name[0] : key_bytes(name)]
             (record,) = store.records([(bucket, key)]).values()
             if record.readable and record.view.kind in (typed.LIST, typed.SORTED, typed.STREAM):

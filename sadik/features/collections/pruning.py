@@ -1,4 +1,10 @@
-"""Pure functions that prune the version sets of elements, and detect or undo the end of their key."""
+"""Pure functions that prune the version sets of elements, and detect or undo the end of their key.
+
+``collector.py``, ``sweeping.py`` and ``revival.py`` call them. ``kernels/reference/typed.py`` defines heads,
+totals and the clear timestamp (``bottom``). A *dead head* is the tombstone that replaces an expired value of
+a hash field. Tombstones below ``tombstone_horizon``, and vector clock entries below ``entry_horizon``, may be
+purged.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +18,25 @@ from sadik.node.data.field_heads import metadata_of
 from sadik.node.data.pruning import live_totals
 
 _EXPIRY_ACTOR: Final = typed.HASH
-"""The actor whose entry holds a counter's expiry. So the dead head stays until a proof passes that time."""
+"""The actor whose vector clock entry holds an expired counter's expiry.
+
+The entry keeps the dead head until a purge proof has passed that time.
+"""
 
 
-def is_expired(stored: bytes, floor: int, now_ms: int) -> bool:
-    """Return True if a key's expiry has raised its bottom. Another replica may know a later expiry."""
-    if typed.glance(stored, floor, now_ms, False)[2] > typed.glance(stored, floor, 0, False)[2]:
+def is_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
+    """Whether a key's expiry has raised its clear timestamp. Another replica may know a later expiry."""
+    if typed.glance(stored, flushed_at, now_ms, False)[2] > typed.glance(stored, flushed_at, 0, False)[2]:
         return True
-    # The tombstone of a head that was stamped after its expiry has the same bottom at any time.
+    # A head written after its own expiry leaves a tombstone whose clear timestamp never changes.
     return 0 <= versions.next_expiry(stored, -1) <= now_ms and any(
         value.kind == typed.EXPIRED for value in versions.decode(stored)[1]
     )
 
 
-def is_unconfirmed(stored: bytes, floor: int, now_ms: int) -> bool:
+def is_unconfirmed(stored: bytes, flushed_at: int, now_ms: int) -> bool:
     """Return True if a key has expired, and its value has not been replaced by a tombstone yet."""
-    return not versions.is_dead(stored) and is_expired(stored, floor, now_ms)
+    return not versions.is_dead(stored) and is_expired(stored, flushed_at, now_ms)
 
 
 def reopen(stored: bytes, bottom: int, kind: int, ttl_ms: int | None = None) -> bytes:
@@ -53,12 +62,12 @@ def prune_element(
     tombstone_horizon: int,
     entry_horizon: int,
 ) -> bytes:
-    """Prune an element's version set. Nothing stays if all of it is at or below its key's ``bottom``."""
+    """Prune an element's version set. The result is empty if all of it is at or below ``bottom``."""
     if versions.stamp_max(stored) <= bottom:
         return b""
     ends = max([bottom, *(value.stamp for value in values if value.kind != typed.TOTAL)])
     counted = live_totals(values, ends)
-    left = [
+    kept = [
         value
         for value in values
         if value in counted
@@ -69,7 +78,7 @@ def prune_element(
         )
     ]
     return versions.forget(
-        stored if len(left) == len(values) else versions.encode(entries, left), entry_horizon
+        stored if len(kept) == len(values) else versions.encode(entries, kept), entry_horizon
     )
 
 
@@ -84,10 +93,10 @@ def is_timed(values: Sequence[versions.Value]) -> bool:
 
 
 def expired_field(
-    stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], floor: int, now_ms: int
+    stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], flushed_at: int, now_ms: int
 ) -> bytes | None:
     """A shortcut of ``prune_field`` for a field whose only value has expired; None for any other element."""
-    if len(values) != 1 or values[0].stamp <= floor or not has_expired(stored, now_ms):
+    if len(values) != 1 or values[0].stamp <= flushed_at or not has_expired(stored, now_ms):
         return None
     return versions.encode(entries, [_dead_head(values[0], now_ms << 16)])
 
@@ -110,25 +119,25 @@ def prune_field(
     _, expires_at_ms, bottom, _, _, has_value, has_total = typed.glance(stored, bottom, now_ms, True)
     if has_value or (has_total and expires_at_ms >= 0):
         return versions.forget(stored, entry_horizon)
-    known, left = dict(entries), []
+    known, kept = dict(entries), []
     for value in values:
         if value.kind != typed.TOTAL:
             is_kept = value.flags & versions.TOMBSTONE or (has_total and value.expires_at_ms < 0)
-            left.append(value if is_kept else _dead_head(value, bottom))
+            kept.append(value if is_kept else _dead_head(value, bottom))
         elif series_start(value) > bottom:
-            left.append(value)
+            kept.append(value)
         else:
-            # Without its entry the total can come back from a replica that knows a later expiry.
+            # Drop the vector clock entry, so that a replica that knows a later expiry can restore the total.
             known.pop(value.actor, None)
             known[_EXPIRY_ACTOR] = max(bottom, known.get(_EXPIRY_ACTOR, 0))
     if not has_total and max(known.values()) < tombstone_horizon:
         return b""
-    return versions.encode(sorted(known.items()), left)
+    return versions.encode(sorted(known.items()), kept)
 
 
 def _dead_head(value: versions.Value, bottom: int) -> versions.Value:
     """The tombstone that replaces a value which has expired, or has lost to an expired one."""
     expiry = value.expires_at_ms if 0 <= value.expires_at_ms << 16 <= bottom else 0
-    # No tombstone ends an ordinary value that it has not seen.
+    # Use the greatest reach, so that no tombstone ends an ordinary value that it has not seen.
     metadata = metadata_of(value, (1 << 64) - 1) + expiry.to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.HEAD, -1, metadata, b"")

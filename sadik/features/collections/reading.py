@@ -1,9 +1,17 @@
-"""Quorum reads of whole collections, for commands on all elements or on their order.
+"""Quorum reads of whole collections, for commands that need all elements or their order.
 
-This node takes its own elements from its cache (``features/collections/collection_cache.py``). The other
-replicas compare one fingerprint with theirs. If the fingerprints differ, both nodes compare the collection by
-parts, and find the elements that differ. This node stores the version sets that it lacked, and sends the
-replica those that the replica lacks.
+``features/transactions/quorum.py`` calls ``CollectionReader.compare``. This node takes its own elements from
+its cache (``collection_cache.py``), and first tries the fast path in ``comparison.py``. If that fails, it
+runs the *comparison by parts* with the other replicas, which works like a shallow Merkle tree:
+
+1. This node sends the fingerprint of the whole collection. If the replica's differs, it replies with one
+   fingerprint for each *part*, a range of element digests.
+2. For the parts that differ, this node sends the fingerprints of their elements. The replica replies with its
+   version sets of the elements that differ.
+3. This node stores the sets that it lacked, and sends a primary those that it lacks (read repair).
+
+Both nodes must use the same clear timestamp (``floor``), up to which elements are hidden. If the replica
+knows a later one, the read starts again.
 """
 
 from __future__ import annotations
@@ -60,14 +68,14 @@ _CONCURRENT_MAX: Final = 64
 
 
 class CollectionRequest(Packed, array_like=True, frozen=True):
-    """Asks whether a replica shows the same elements of a collection above ``floor``.
+    """Asks whether a replica has the same elements above the clear timestamp ``floor``.
 
     Attributes:
-        fingerprint: The fingerprint of the asker's elements.
-        bits, parts, fingerprints: The next question if the fingerprints differ. ``parts`` names some of
-            ``2**bits`` parts. ``fingerprints`` has 16 bytes for each of their elements: the second half of
-            the digest, and the fingerprint. The reply has the replica's version sets of the elements that
-            differ.
+        fingerprint: The fingerprint of the requester's elements.
+        bits, parts, fingerprints: Set in the follow-up request if the fingerprints differ. ``parts`` lists
+            some of the ``2**bits`` parts. ``fingerprints`` has 16 bytes for each of their elements: the
+            second half of the digest, and the fingerprint. The reply has the replica's version sets of the
+            elements that differ.
     """
 
     bucket: bytes
@@ -84,11 +92,12 @@ class CollectionReply(Packed, array_like=True, frozen=True):
     """A replica's answer to a comparison of a collection.
 
     Attributes:
-        floor: The replica's floor, if that is above the asker's. The asker must then begin anew.
-        bits, fingerprints: The fingerprints of ``2**bits`` parts; none if all is the same.
-        taken: How many of the wanted parts were looked at.
-        items: The second half of the digest, the name and the version set of each element that differs.
-            They are empty if nothing is stored.
+        floor: The replica's clear timestamp, if it is above the requester's. The requester must then restart.
+        bits, fingerprints: The fingerprints of ``2**bits`` parts; empty if the collections are equal.
+        incarnation, mark: The replica's cache entry and its sequence number, for later deltas; 0 if uncached.
+        taken: How many of the requested parts the reply covers.
+        items: The second half of the digest, the name and the version set of each element that differs. The
+            last two are empty if the replica does not store the element.
     """
 
     floor: Unsigned
@@ -116,15 +125,16 @@ class LocalCopy(NamedTuple):
 
 
 Compared = Callable[[CollectionRef, bool | LocalCopy | SadikError | None], None]
-"""Gets the result of a comparison.
+"""A callback that gets the result of a collection's quorum read.
 
-True says that nothing has changed, and False that this node has taken news. ``LocalCopy`` has elements beside
-the node's own data. None says that a replica knows a later floor.
+True means that nothing has changed, and False that this node has merged newer data. A ``LocalCopy`` is the
+result of a comparison by parts, and may have elements that are not in the node's own data. None means that a
+replica knows a later clear timestamp.
 """
 
 
 class CollectionReader(Feature):
-    """Compares whole collections with other replicas, and answers other nodes that do."""
+    """Reads whole collections from a quorum of replicas, and serves such reads of other nodes."""
 
     def __init__(
         self, batches: Batches, store: Store, cache: CollectionCache, hints: HintStore, peers: Peers
@@ -140,7 +150,7 @@ class CollectionReader(Feature):
         self._cache, self.replicas = cache, self._comparison.replicas
         self._loading: dict[bytes, asyncio.Future[None]] = {}
         self._room = asyncio.Semaphore(_CONCURRENT_MAX)
-        # Each call gets the rest of its request's time.
+        # The timeout here is a placeholder: each call passes the remaining time of its request.
         self._endpoint = Endpoint(
             peers, Kind.MEMBERS, CollectionRequest, CollectionReply, self._serve, timeout_ms=1, round_trips=0
         )
@@ -149,7 +159,7 @@ class CollectionReader(Feature):
         self._comparison.on_tick(now_ns)
 
     def stop(self) -> None:
-        """Cancel the reads under way, because their clients are gone."""
+        """Cancel the reads in flight, because their clients are gone."""
         for task in self._tasks:
             task.cancel()
 
@@ -172,15 +182,18 @@ class CollectionReader(Feature):
                 break
 
         def by_parts(reference: CollectionRef) -> None:
-            owner = wanted[reference]
-            named = HashedKey(bucket, owner.key, owner.name, owner.digest)
+            key_record = wanted[reference]
+            named = HashedKey(bucket, key_record.key, key_record.name, key_record.digest)
             task = asyncio.get_running_loop().create_task(
                 self._by_parts(named, reference, quorum_sizes, deadline_ns, done)
             )
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-        if not (self._hints.has_sets and self._hints.may_have_sets(b"".join([one[0] for one in wanted]))):
+        if not (
+            self._hints.has_sets
+            and self._hints.may_have_sets(b"".join([reference[0] for reference in wanted]))
+        ):
             return self._comparison.compare(
                 self._batches.routes, bucket, wanted, quorum_sizes, done, by_parts
             )
@@ -196,10 +209,10 @@ class CollectionReader(Feature):
         deadline_ns: int,
         done: Compared,
     ) -> dict[CollectionRef, Record]:
-        """Ask the questions for clocks, and return the others."""
+        """Send the requests that ask only for the replicas' clocks, and return the remaining ones."""
         replicas = self.replicas(self._batches.routes, bucket, quorum_sizes)
         timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
-        for reference in [one for one in wanted if one[1] == CLOCKS]:
+        for reference in [candidate for candidate in wanted if candidate[1] == CLOCKS]:
             self._clocks.learn(replicas.of(reference[0]), timeout_ms, partial(done, reference, False))
         return {reference: owner for reference, owner in wanted.items() if reference[1] != CLOCKS}
 
@@ -211,50 +224,52 @@ class CollectionReader(Feature):
         deadline_ns: int,
         done: Compared,
     ) -> None:
-        found: LocalCopy | SadikError | None
+        result: LocalCopy | SadikError | None
         try:
             async with self._room:
-                found = await self._agreed(named, reference[1], reference[2], quorum_sizes, deadline_ns)
+                result = await self._agreed(named, reference[1], reference[2], quorum_sizes, deadline_ns)
         except SadikError as failure:
-            found = failure
+            result = failure
         except Exception:
             log.exception("a collection was not compared")
-            found = InternalError("an internal error; nothing was read")
-        done(reference, found)
+            result = InternalError("an internal error; nothing was read")
+        done(reference, result)
 
-    async def _local_copy(self, named: HashedKey, kind: int, floor: int) -> LocalCopy:
+    async def _local_copy(self, named: HashedKey, kind: int, cleared_at: int) -> LocalCopy:
         view = self._batches.view
         targets = view.targets(named.bucket.properties.n, named.bucket.name)
         is_replica = view.me in targets.primaries[view.partition_of(named.digest)]
         if is_replica:
-            shown = await self.indexed(named, kind, floor)
+            collection = await self.indexed(named, kind, cleared_at)
         else:
-            shown = kernel.CollectionIndex(named.name, kind, floor, amounts.add_up, named.bucket.hasher)
-            shown.is_whole = True
-        local = LocalCopy(shown, is_replica, {})
+            collection = kernel.CollectionIndex(
+                named.name, kind, cleared_at, amounts.add_up, named.bucket.hasher
+            )
+            collection.is_whole = True
+        local = LocalCopy(collection, is_replica, {})
         if self._hints.may_have_sets(named.digest):
             local.apart.update(self._hints.elements(named.digest))
             for key, (name, _) in local.apart.items():
-                shown.put(key, name, self._sets(local, [key])[key][1])
-        shown.expire(self._store.clock.wall_ms())
+                collection.put(key, name, self._sets(local, [key])[key][1])
+        collection.expire(self._store.clock.wall_ms())
         return local
 
-    async def indexed(self, named: HashedKey, kind: int, floor: int) -> kernel.CollectionIndex:
-        """This node's own elements of a collection, which are read into memory if need be."""
+    async def indexed(self, named: HashedKey, kind: int, cleared_at: int) -> kernel.CollectionIndex:
+        """Return this node's own copy of a collection, loading it into the cache if necessary."""
         cache = self._cache
         while True:
-            if (cached := cache.find(named.name, named.digest, kind, floor)) is not None:
+            if (cached := cache.find(named.name, named.digest, kind, cleared_at)) is not None:
                 return cached.collection
             if (other := self._loading.get(named.digest)) is not None:
                 await other
                 continue
-            steps, cold_reads = cache.read(named, kind, floor), cache.cold_reads
+            steps, cold_reads = cache.read(named, kind, cleared_at), cache.cold_reads
             done = self._loading[named.digest] = asyncio.get_running_loop().create_future()
             try:
                 while True:
-                    found, state = cold_reads.attempt(steps.__next__)
+                    collection, state = cold_reads.attempt(steps.__next__)
                     if state is True:
-                        return found
+                        return collection
                     await (result_of(partial(cold_reads.fetch, state)) if state else asyncio.sleep(0))
             finally:
                 del self._loading[named.digest]
@@ -262,40 +277,40 @@ class CollectionReader(Feature):
 
     def _sets(self, local: LocalCopy, digests: Sequence[bytes]) -> dict[bytes, tuple[bytes, bytes]]:
         """The name and version set of each of these elements that this node knows."""
-        found: dict[bytes, tuple[bytes, bytes]] = {}
+        sets: dict[bytes, tuple[bytes, bytes]] = {}
         if local.is_replica:
             for entry in self._store.engine.entries(b"".join(digests)):
-                found[entry.digest] = (entry.name, entry.value or b"")
+                sets[entry.digest] = (entry.name, entry.value or b"")
         for key in digests if local.apart else ():
             if key in local.apart:
-                name, one = local.apart[key]
-                found[key] = (name, versions.merge(found[key][1], one) if key in found else one)
-        return found
+                name, version_set = local.apart[key]
+                sets[key] = (name, versions.merge(sets[key][1], version_set) if key in sets else version_set)
+        return sets
 
     async def _agreed(
-        self, named: HashedKey, kind: int, floor: int, quorum_sizes: QuorumSizes, deadline_ns: int
+        self, named: HashedKey, kind: int, cleared_at: int, quorum_sizes: QuorumSizes, deadline_ns: int
     ) -> LocalCopy | None:
-        """The collection above a floor, once R replicas have answered; None if one has a later floor."""
+        """Read a collection from R replicas; None if one of them has a later clear timestamp."""
         view, properties = self._batches.view, named.bucket.properties
         targets = view.targets(properties.n, named.bucket.name)
         partition, by_site = view.partition_of(named.digest), self._batches.routes.local_quorums(named.bucket)
-        local = await self._local_copy(named, kind, floor)
+        local = await self._local_copy(named, kind, cleared_at)
         need, live = selection.read_quorum(targets, partition, quorum_sizes.r, by_site)
-        got = int(view.me in live and local.shown.is_whole)
+        received = int(view.me in live and local.shown.is_whole)
         reachable = selection.live_primaries(targets, partition)
         if reachable and view.me not in reachable:
-            # The read must hear a primary (``kernels/reference/quorum_rule.py``).
-            need = max(need, got + 1)
+            # The quorum must include a primary (``kernels/reference/quorum_rule.py``).
+            need = max(need, received + 1)
             live += [] if {*reachable} & {*live} else reachable[:1]
-        if got < need:
+        if received < need:
             timeout_ms = max(1, (deadline_ns - self._batches.now_ns()) // 1_000_000)
             primaries = {view.nodes[number] for number in targets.primaries[partition].tolist()}
             asked = {
                 asyncio.ensure_future(self._compare(node, named, local, timeout_ms, node in primaries)): node
                 for node in (view.nodes[number] for number in live if number != view.me)
             }
-            lacks_primary = bool(reachable) and not (got and view.me in reachable)
-            if not await self._wait_for_quorum(asked, primaries, need, got, lacks_primary):
+            lacks_primary = bool(reachable) and not (received and view.me in reachable)
+            if not await self._wait_for_quorum(asked, primaries, need, received, lacks_primary):
                 return None
         return local
 
@@ -307,20 +322,20 @@ class CollectionReader(Feature):
         got: int,
         lacks_primary: bool,
     ) -> bool:
-        """Wait until enough replicas are compared; False if one of them knows a later floor.
+        """Wait until enough replicas are compared; False if one has a later clear timestamp.
 
-        A fallback counts after all primaries that are up, because it has no elements from before the outage.
+        A fallback counts only after all live primaries, because it has no elements from before the outage.
         """
         reasons: list[tuple[str, str]] = []
         try:
             while asked and got < need:
-                awaited = [one for one, node in asked.items() if node in primaries] or list(asked)
+                awaited = [task for task, node in asked.items() if node in primaries] or list(asked)
                 answered, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-                for one in answered:
-                    node = asked.pop(one)
-                    error = one.exception()
+                for task in answered:
+                    node = asked.pop(task)
+                    error = task.exception()
                     if error is None:
-                        if not one.result():
+                        if not task.result():
                             return False
                         lacks_primary &= node not in primaries
                         got += not lacks_primary
@@ -329,8 +344,8 @@ class CollectionReader(Feature):
                     else:
                         raise error
         finally:
-            for one in asked:
-                one.cancel()
+            for task in asked:
+                task.cancel()
         if got < need:
             raise QuorumMissed(
                 f"{got} of {need} replicas answered; nothing was read",
@@ -340,25 +355,25 @@ class CollectionReader(Feature):
             )
         return True
 
-    # One other replica.
+    # The comparison with one replica.
 
     async def _compare(
         self, node: NodeId, named: HashedKey, local: LocalCopy, timeout_ms: int, is_primary: bool
     ) -> bool:
-        """Exchange the differing elements with another replica; False if the replica knows a later floor."""
-        found = local.shown
-        place = (named.bucket.name, named.key, found.kind, found.floor)
+        """Exchange the differing elements with a replica; False if it has a later clear timestamp."""
+        collection = local.shown
+        target = (named.bucket.name, named.key, collection.kind, collection.floor)
         reply = await self._endpoint.call(
-            node, CollectionRequest(*place, found.fingerprint), timeout_ms=timeout_ms
+            node, CollectionRequest(*target, collection.fingerprint), timeout_ms=timeout_ms
         )
-        if reply.floor > found.floor:
+        if reply.floor > collection.floor:
             return False
         if reply.fingerprints and not await self._exchange_parts(
             node, named, local, reply, timeout_ms, is_primary
         ):
             return False
         cached = self._cache.get(named.digest)
-        if cached is not None and cached.collection is found and reply.incarnation:
+        if cached is not None and cached.collection is collection and reply.incarnation:
             cached.note(node, reply.incarnation, reply.mark, 0)
         return True
 
@@ -371,21 +386,21 @@ class CollectionReader(Feature):
         timeout_ms: int,
         is_primary: bool,
     ) -> bool:
-        """Find and exchange the differing elements part by part; False if the replica has a later floor."""
-        found = local.shown
-        place = (named.bucket.name, named.key, found.kind, found.floor)
+        """Exchange the elements of the differing parts; False if the replica's clear timestamp is later."""
+        collection = local.shown
+        target = (named.bucket.name, named.key, collection.kind, collection.floor)
         if not 0 <= reply.bits <= _BITS_MAX or len(reply.fingerprints) != 8 << reply.bits:
             raise ProtocolError(f"node {node} sent fingerprints that are none")
-        own = np.frombuffer(found.fingerprints(reply.bits), np.uint64)
+        own = np.frombuffer(collection.fingerprints(reply.bits), np.uint64)
         parts = np.flatnonzero(own != np.frombuffer(reply.fingerprints, np.uint64)).tolist()
         while parts:
             fingerprints, count = b"", 0
             while count < len(parts) and len(fingerprints) < _FINGERPRINTS_MAX * _FINGERPRINT_BYTES:
-                fingerprints += packed(found.prints(reply.bits, parts[count]))
+                fingerprints += packed(collection.prints(reply.bits, parts[count]))
                 count += 1
-            request = CollectionRequest(*place, 0, reply.bits, tuple(parts[:count]), fingerprints)
+            request = CollectionRequest(*target, 0, reply.bits, tuple(parts[:count]), fingerprints)
             part = await self._endpoint.call(node, request, timeout_ms=timeout_ms)
-            if part.floor > found.floor:
+            if part.floor > collection.floor:
                 return False
             if part.taken < 1:
                 raise ProtocolError(f"node {node} does not say what it has")
@@ -402,27 +417,27 @@ class CollectionReader(Feature):
         """Merge another replica's version sets of some elements; returns the sets that the replica lacks."""
         digests = [named.digest[:8] + low for low, _, _ in items]
         known = self._sets(local, digests)
-        own: list[Item] = []
+        repairs: list[Item] = []
         stale: list[Item] = []
-        for key, (_, name, theirs) in zip(digests, items, strict=True):
-            known_name, mine = known.get(key, (name, b""))
+        for key, (_, name, remote_set) in zip(digests, items, strict=True):
+            known_name, local_set = known.get(key, (name, b""))
             name = name or known_name
             if not is_element(named.name, key, name, named.bucket.hasher):
                 raise ProtocolError(f"node {node} sent an element that nobody asked for")
-            merged = versions.merge(mine, theirs)
-            if merged != mine:
-                own.append((key, name, merged))
-            if merged != theirs:
+            merged = versions.merge(local_set, remote_set)
+            if merged != local_set:
+                repairs.append((key, name, merged))
+            if merged != remote_set:
                 stale.append((key, name, merged))
-        if local.is_replica and own:
-            repair_own(self._store, own)
-        for key, name, merged in own:
+        if local.is_replica and repairs:
+            repair_own(self._store, repairs)
+        for key, name, merged in repairs:
             local.shown.put(key, name, merged)
             if not local.is_replica:
                 local.apart[key] = (name, merged)
         return stale
 
-    # Other nodes' questions.
+    # Serving other nodes' requests.
 
     async def _serve(self, peer: NodeId, request: CollectionRequest) -> CollectionReply:
         bucket = self._buckets.get(request.bucket)
@@ -431,44 +446,49 @@ class CollectionReader(Feature):
         if record.readable and record.view.bottom > request.floor:
             return CollectionReply(record.view.bottom)
         local = await self._local_copy(named, request.kind, request.floor)
-        found = local.shown
-        if not found.is_whole:
+        collection = local.shown
+        if not collection.is_whole:
             raise CorruptRecord("a record of this collection cannot be read")
         if request.parts:
             return self._answer(named, local, request)
         cached = self._cache.get(named.digest)
-        place = (
-            (0, 0) if cached is None or cached.collection is not found else (cached.incarnation, found.mark())
+        progress = (
+            (0, 0)
+            if cached is None or cached.collection is not collection
+            else (cached.incarnation, collection.mark())
         )
-        if found.fingerprint == request.fingerprint:
-            return CollectionReply(0, 0, b"", *place)
-        bits = min(_BITS_MAX, (len(found) // _PART_ELEMENTS).bit_length())
-        return CollectionReply(0, bits, bytes(found.fingerprints(bits)), *place)
+        if collection.fingerprint == request.fingerprint:
+            return CollectionReply(0, 0, b"", *progress)
+        bits = min(_BITS_MAX, (len(collection) // _PART_ELEMENTS).bit_length())
+        return CollectionReply(0, bits, bytes(collection.fingerprints(bits)), *progress)
 
     def _answer(self, named: HashedKey, local: LocalCopy, request: CollectionRequest) -> CollectionReply:
-        """This node's sets of elements that differ, in as many parts as one reply takes."""
+        """Reply with this node's version sets of the differing elements, for as many parts as fit."""
         if len(request.fingerprints) % _FINGERPRINT_BYTES or not 0 <= request.bits <= _BITS_MAX:
             raise ProtocolError("fingerprints of elements that are none")
-        theirs: dict[int, set[bytes]] = {part: set() for part in request.parts}
+        remote_prints: dict[int, set[bytes]] = {part: set() for part in request.parts}
         for at in range(0, len(request.fingerprints), _FINGERPRINT_BYTES):
-            one = request.fingerprints[at : at + _FINGERPRINT_BYTES]
-            part = int.from_bytes(one[:8], "big") >> (64 - request.bits)
-            if part not in theirs:
+            element_print = request.fingerprints[at : at + _FINGERPRINT_BYTES]
+            part = int.from_bytes(element_print[:8], "big") >> (64 - request.bits)
+            if part not in remote_prints:
                 raise ProtocolError("fingerprints of elements in other parts")
-            theirs[part].add(one)
+            remote_prints[part].add(element_print)
         items: list[tuple[bytes, bytes, bytes]] = []
         size = taken = 0
-        for part, fingerprints in theirs.items():
+        for part, fingerprints in remote_prints.items():
             if size >= _REPLY_BYTES:
                 break
             if not 0 <= part < 1 << request.bits:
                 raise InvalidRequest(f"there is no part {part} of 2**{request.bits}")
             text = packed(local.shown.prints(request.bits, part))
             own = {text[at : at + _FINGERPRINT_BYTES] for at in range(0, len(text), _FINGERPRINT_BYTES)}
-            digests = [named.digest[:8] + low for low in sorted({one[:8] for one in own ^ fingerprints})]
+            digests = [
+                named.digest[:8] + low
+                for low in sorted({element_print[:8] for element_print in own ^ fingerprints})
+            ]
             known = self._sets(local, digests)
             found = [(key[8:], *known.get(key, (b"", b""))) for key in digests]
-            size += sum(len(name) + len(one) for _, name, one in found)
+            size += sum(len(name) + len(version_set) for _, name, version_set in found)
             items += found
             taken += 1
         return CollectionReply(0, taken=taken, items=tuple(items))
@@ -476,4 +496,4 @@ class CollectionReader(Feature):
 
 def packed(fingerprints: Sequence[tuple[bytes, int]]) -> bytes:
     """Pack 16 bytes for each element: the second half of its digest, and its fingerprint."""
-    return b"".join([low + one.to_bytes(8, "little") for low, one in fingerprints])
+    return b"".join([low + fingerprint.to_bytes(8, "little") for low, fingerprint in fingerprints])

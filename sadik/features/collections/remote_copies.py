@@ -1,5 +1,8 @@
 """The data that a transaction has fetched from other nodes, and the exceptions for missing data.
 
+A bucket's ``Replication.ask`` fills ``RemoteCopies``, and the next run of the commands reads from it
+(``features/transactions/transaction.py``).
+
 This module is compiled (``remote_copies.pxd``).
 """
 
@@ -15,13 +18,13 @@ from sadik.kernels import collection_index as kernel
 from sadik.node.data.items import Digest, HashedKey
 
 CollectionRef = tuple[bytes, int, int]
-"""A collection: the digest of its key, its kind, and the floor of its elements."""
+"""Identifies a collection by its key's digest, its kind, and its clear timestamp."""
 CLOCKS: Final = -1
-"""In the place of a kind: the replicas are asked only for their clocks."""
+"""A pseudo-kind in a ``CollectionRef``: the replicas are asked only for their clocks (``clocks.py``)."""
 
 
 class Unread(Exception):
-    """Too few replicas have answered for some data. No script can catch this, so it ends a whole command."""
+    """Too few replicas have responded for some data. Scripts cannot catch it, so the command fails."""
 
     def __init__(self, failure: SadikError) -> None:
         super().__init__(failure)
@@ -31,11 +34,11 @@ class Unread(Exception):
 class Unloaded(Exception):
     """A collection is not in memory, and is too large to be read at once."""
 
-    def __init__(self, key: HashedKey, kind: int, floor: int) -> None:
-        super().__init__(key, kind, floor)
+    def __init__(self, key: HashedKey, kind: int, cleared_at: int) -> None:
+        super().__init__(key, kind, cleared_at)
         self.key = key
         self.kind = kind
-        self.floor = floor
+        self.floor = cleared_at
 
 
 class KeyFingerprint(Packed, array_like=True, frozen=True, gc=False):
@@ -64,21 +67,24 @@ class SentFingerprints:
 
     def __init__(self, node: NodeId, layout: int, fingerprints: Sequence[KeyFingerprint]) -> None:
         self.node, self.layout = node, layout
-        self.by_digest: dict[bytes, KeyFingerprint] = {one.digest: one for one in fingerprints}
+        self.by_digest: dict[bytes, KeyFingerprint] = {
+            fingerprint.digest: fingerprint for fingerprint in fingerprints
+        }
 
 
 class RemoteCopies:
-    """The data that other nodes have sent for some commands. It serves all runs of these commands.
+    """The data that other nodes have sent for some commands, shared by all runs of those commands.
 
     Attributes:
         asks: How often other nodes were asked.
-        asked, compared: The records and collections that are not asked for again.
+        asked, compared: The records and the collections that are confirmed, and are not requested again.
         sets: By digest, version sets that the local replica may lack.
-        collections: By digest, collections that the local replica does not have whole.
-        facts: By digest, the replication's own notes on a record.
-        failed: The errors of records and collections that too few replicas have answered for.
-        late: The error of all further data, once the time is over.
-        refused: By the digest of a key, the error with which a commit was refused.
+        collections: By digest, collections that the local replica does not have completely.
+        facts: By digest, metadata from the leader of a strongly consistent partition: its wall clock, and
+            whether the record is a collection with an element.
+        failed: The errors of records and collections for which too few replicas have responded.
+        late: The error for any further unconfirmed data, once the deadline has passed.
+        refused: By the digest of a key, the error with which a commit was rejected.
     """
 
     def __init__(self) -> None:

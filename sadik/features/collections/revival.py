@@ -1,8 +1,9 @@
-"""Shows the elements that are newer than the delete of their key, or than the flush of their bucket.
+"""Revives a collection that has elements newer than its key's delete, or its bucket's flush.
 
-The writer of such an element had not heard of the delete, so the delete has taken the element's head. The
-element must not wait for the next head, because clients would first miss it and then see it again. So a
-replica that has both writes a head at once, and sends it to the other replicas.
+The writer of such an element had not seen the delete, so the delete has removed the *head*, the value in the
+key's record that makes the key a collection. The element must not stay invisible until some later write
+creates a head, because clients would first miss it and then see it reappear. So a replica that has both the
+delete and the element writes a new head immediately, and sends it to the other replicas.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Reviver(Feature):
         self._share = share
         self._store = store
         self._floors = {name: bucket.floor for name, bucket in store.buckets.by_name.items()}
-        # By flushed bucket, the last element that was searched.
+        # For each flushed bucket that is being searched, the digest of the last element that was read.
         self._flushed: dict[bytes, bytes] = {}
 
     def revive(self, digest: bytes, name: bytes, stored: bytes, bottom: int, kind: int) -> None:
@@ -60,9 +61,9 @@ class Reviver(Feature):
     def on_ended(self, digests: Sequence[bytes]) -> None:
         """Look for newer elements of keys that another node has just deleted, or sent hints for.
 
-        This runs before the delete is acknowledged. So a quorum has the head once its client has the reply.
+        This runs before the delete is acknowledged, so a quorum has the head when the client gets its reply.
         """
-        store, left = self._store, _SEARCHED_MAX
+        store, budget = self._store, _SEARCHED_MAX
         now_ms = store.clock.wall_ms()
         with suppress(StorageError):
             for digest, _, _, name, stored in store.engine.entries(b"".join(digests)):
@@ -74,11 +75,11 @@ class Reviver(Feature):
                     if len(hidden) < page.taken and (kind := newer_kind(page, name, bottom, now_ms)):
                         self.revive(digest, name, stored, bottom, kind)
                         break
-                    if (left := left - page.taken) <= 0:
+                    if (budget := budget - page.taken) <= 0:
                         break
 
     def on_bucket(self, name: bytes) -> None:
-        """Look for newer elements after a flush. Only a node that has heard of it late still stores any."""
+        """Look for newer elements after a flush. Only a node that learned of it late still stores any."""
         bucket = self._store.buckets.get(name)
         before, self._floors[name] = self._floors.get(name, 0), bucket.floor
         if bucket.floor > before and self._store.engine.count(bucket.space | ELEMENTS):

@@ -1,11 +1,15 @@
-"""The records of a stream: its entries, and the state of its writers and consumer groups (decision 25).
+"""The encoding of a stream's records: entries, and the state of its writers and consumer groups.
 
-An id is one number here: its milliseconds times 2**64, plus its sequence number. No entry has the id 0. The
-names of *state records* begin with that id, so they stand before all entries. Their values are arrays of
-numbers. ``docs/inside/segment-format.md`` lists the names.
+A stream is a collection whose elements sort by name. The handlers in ``commands/streams/`` read it through
+this module, and decision 25 explains the design. A *rank* is an index in that order.
 
-A *series* is the entries that one node adds in a row. Each entry names its series and its predecessor there.
-A *gap* is a range of ids behind a group's cursor in which a series may have undelivered entries.
+A stream id is represented as one number: its milliseconds times 2**64, plus its sequence number. No entry has
+the id 0. The names of *state records* begin with that id, so they sort before all entries. Their values are
+arrays of numbers. ``docs/inside/segment-format.md`` lists the names.
+
+A *series* is a run of consecutive entries added by one node. Each entry's name holds the *tag* of its series,
+and its predecessor in that series. A *gap* is a range of ids that a group's cursor has passed, but in which a
+series may have undelivered entries.
 
 This module is compiled (``stream_records.pxd``).
 """
@@ -36,7 +40,7 @@ MAX_DELETED: Final = STATE + b"d"
 GROUPS: Final = STATE + b"g"
 SERIES: Final = STATE + b"s"
 _OF_GROUPS: Final = STATE + b"h"
-# The kinds of a group's records, behind ``group_prefix``.
+# The kinds of a group's records, which follow ``group_prefix`` in their names.
 CONSUMERS: Final = b"c"
 GAPS: Final = b"l"
 BY_OWNER: Final = b"o"
@@ -56,7 +60,9 @@ Element = tuple[bytes, bytes]
 
 
 def encode_numbers(numbers: Iterable[int]) -> bytes:
-    return resp.bulk_array([resp.decimal(one) if -1 <= one <= _INT64_MAX else b"%d" % one for one in numbers])
+    return resp.bulk_array(
+        [resp.decimal(number) if -1 <= number <= _INT64_MAX else b"%d" % number for number in numbers]
+    )
 
 
 def numbers_in(value: bytes) -> list[int]:
@@ -103,7 +109,7 @@ def ranks_under(collection: kernel.CollectionIndex, prefix: bytes) -> tuple[int,
 def ranks_of_ids(
     collection: kernel.CollectionIndex, low: int = 1, high: int = ID_MAX, prefix: bytes = b""
 ) -> tuple[int, int]:
-    """The ranks of the names that have an id from ``low`` to ``high`` behind a prefix."""
+    """Return the ranks of the names that consist of ``prefix`` and an id from ``low`` to ``high``."""
     if low > high:
         return 0, 0
     top = (high + 1).to_bytes(ID_BYTES) if high < ID_MAX else _ABOVE_IDS
@@ -173,11 +179,11 @@ def series_in(collection: kernel.CollectionIndex) -> dict[int, EntrySeries]:
 
 
 def entries_added(collection: kernel.CollectionIndex, series: dict[int, EntrySeries] | None = None) -> int:
-    """The number of entries that were ever added. Earlier versions have not counted them."""
+    """The number of entries ever added. It is at least the length, as older versions kept no count."""
     counted = number_under(collection, ADDED)
     series = series_in(collection) if series is None else series
-    for one in series.values():
-        counted += one.added
+    for entry_series in series.values():
+        counted += entry_series.added
     return min(max(counted, count_of(ranks_of_ids(collection))), _INT64_MAX)
 
 
@@ -217,14 +223,14 @@ def gap_in(name: bytes, written_ms: int) -> EntryGap:
 
 
 class GroupProgress:
-    """The value of a group's own record. A lost version of it only makes the group deliver entries again.
+    """A consumer group's delivery state. Losing a version of it only causes redeliveries.
 
     Attributes:
         cursor: The greatest id that was delivered.
-        entries_read: Redis' counter; -1 if it is unknown.
+        entries_read: Redis' counter of that name; -1 if it is unknown.
         start: The group delivers no entry up to this id.
         epoch: The time of the last XGROUP SETID; 0 before the first one.
-        stale_ms: Since then ``reached`` has a series that the stream lacks; otherwise 0.
+        stale_ms: The time since which ``reached`` has listed a series that the stream lacks; otherwise 0.
         reached: By the tag of a series, the id up to which each entry is delivered or in a stored gap.
     """
 
@@ -252,21 +258,23 @@ class GroupProgress:
         return max(self.reached.get(tag, 0), series.base, self.start)
 
     def open_gaps(self, series: dict[int, EntrySeries]) -> list[EntryGap]:
-        """The ends of series that the cursor has passed. Such gaps need no record."""
+        """Return the undelivered tails of series that the cursor has passed. These gaps are not stored."""
         gaps = []
-        for tag, one in series.items():
-            low, high = self.reached_in(tag, one), min(one.last, self.cursor)
+        for tag, entry_series in series.items():
+            low, high = self.reached_in(tag, entry_series), min(entry_series.last, self.cursor)
             if low < high:
-                gaps.append(EntryGap(tag, low, high, one.written_ms))
+                gaps.append(EntryGap(tag, low, high, entry_series.written_ms))
         return gaps
 
 
 def merged_progress(values: Iterable[bytes]) -> GroupProgress:
-    """The union of concurrent versions. The last XGROUP SETID wins, and then the first XGROUP CREATE."""
-    found = [GroupProgress(*numbers_in(value)) for value in values]
-    best, *others = sorted(found, key=lambda one: (-one.epoch, one.created_ms, one.start))
+    """Merge concurrent versions. The last XGROUP SETID wins, and then the first XGROUP CREATE."""
+    versions = [GroupProgress(*numbers_in(value)) for value in values]
+    best, *others = sorted(
+        versions, key=lambda progress: (-progress.epoch, progress.created_ms, progress.start)
+    )
     for other in others:
-        # A version with a later start has passed entries that it has not delivered.
+        # A version with a later start has skipped entries without delivering them, so it is ignored.
         if other.epoch == best.epoch and other.start <= best.start:
             best.cursor = max(best.cursor, other.cursor)
             for tag, number in other.reached.items():
@@ -311,7 +319,7 @@ class PendingEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 def pending_in(rest: bytes, value: bytes) -> PendingEntry:
-    """Read either record of a pending entry. ``rest`` is its name behind the group's prefix."""
+    """Decode either record of a pending entry. ``rest`` is its name after the group's prefix."""
     if rest.startswith(BY_OWNER):
         consumer, entry = _split_sized(rest[1:])
     else:
@@ -342,13 +350,13 @@ def consumers_in(collection: kernel.CollectionIndex, prefix: bytes) -> list[Grou
 
 def pending_by_owner(collection: kernel.CollectionIndex, prefix: bytes) -> dict[bytes, tuple[int, int]]:
     """The ranks of the pending entries of each consumer that has any."""
-    found = {}
+    ranks_by_consumer = {}
     first, stop = ranks_under(collection, prefix + BY_OWNER)
     while first < stop:
         consumer = _split_sized(collection.name_at(first)[len(prefix + BY_OWNER) :])[0]
-        ranks = found[consumer] = ranks_under(collection, owner_prefix(prefix, consumer))
+        ranks = ranks_by_consumer[consumer] = ranks_under(collection, owner_prefix(prefix, consumer))
         first = ranks[1]
-    return found
+    return ranks_by_consumer
 
 
 def all_gaps(collection: kernel.CollectionIndex, prefix: bytes, progress: GroupProgress) -> list[EntryGap]:
@@ -362,17 +370,17 @@ def all_gaps(collection: kernel.CollectionIndex, prefix: bytes, progress: GroupP
 
 
 def in_copy_order(collection: kernel.CollectionIndex) -> Iterator[Element]:
-    """All records for a copy in parts, during which the stream may change.
+    """Yield all records for a copy that is made in several parts, while the stream may change.
 
-    The state is read first, so that cursors and pending entries agree. The groups come last, so that no
-    consumer reads a part of the copy.
+    The state records are read first, so that cursors and pending entries agree. The groups are yielded last,
+    so that no consumer reads an incomplete copy.
     """
     first, stop = ranks_of_ids(collection)
     state, last = collection.entries(0, first), collection.name_at(stop - 1)
     while page := collection.entries(first, min(stop, first + _PAGE)):
         yield from page
         first, stop = collection.by_name(page[-1][0], last, True)
-    yield from sorted(state, key=lambda one: one[0].startswith(GROUPS))
+    yield from sorted(state, key=lambda record: record[0].startswith(GROUPS))
 
 
 def is_entry_name(name: bytes) -> bool:
@@ -380,7 +388,7 @@ def is_entry_name(name: bytes) -> bool:
 
 
 def is_state(name: bytes, value: bytes) -> bool:
-    """True for a state record that commands can read."""
+    """Whether a state record is well-formed, so that commands can read it."""
     try:
         numbers = numbers_in(value)
     except ValueError:
@@ -396,12 +404,12 @@ def is_state(name: bytes, value: bytes) -> bool:
     if not 0 < len(shape) == len(numbers) or encode_numbers(numbers) != value:
         return False
     pairs = zip(shape, numbers, strict=True)
-    return all(0 <= one <= ID_MAX if kind == "i" else one in _INT64 for kind, one in pairs)
+    return all(0 <= number <= ID_MAX if kind == "i" else number in _INT64 for kind, number in pairs)
 
 
 def _shape_in_group(rest: bytes) -> str:
     """One letter for each number of a record: ``i`` for an id, and ``n`` for another number."""
     if rest[:1] in (BY_ID, BY_OWNER):
-        one = pending_in(rest, encode_numbers((0, 0)))
-        return "nnn" * (is_entry_name(one.entry) and rest in one.names_in(b""))
+        pending_entry = pending_in(rest, encode_numbers((0, 0)))
+        return "nnn" * (is_entry_name(pending_entry.entry) and rest in pending_entry.names_in(b""))
     return "nn" * (rest[:1] == CONSUMERS or (rest[:1] == GAPS and len(rest) == 1 + ID_BYTES + NAME_BYTES))

@@ -1,4 +1,9 @@
-"""Removes the elements of ended collections, and keeps a key's tombstone until they are gone."""
+"""Removes the hidden elements of ended collections, and keeps a key's tombstone until they are gone.
+
+Deleting, overwriting or expiring a collection *ends* it: this only raises the key's clear timestamp
+(``bottom``), which hides the elements up to it. ``collector.py`` queues such keys in ``HiddenElements``,
+which removes their elements page by page.
+"""
 
 from __future__ import annotations
 
@@ -40,14 +45,14 @@ def _may_hold_elements(store: Store, bucket: Bucket) -> bool:
 
 @dataclass(slots=True)
 class _EndedKey:
-    """A key that may hide elements.
+    """A queued key that may be hiding elements.
 
     Attributes:
-        since_ms: It did not hide them before this time.
-        after: The last element that was read; empty before the first page.
-        bottom: The key's bottom at the first page.
-        again_ms: The ``since_ms`` of a request that came after the first page.
-        confirmed_ms: The other replicas have confirmed the key's record at this time; 0 if nobody was asked.
+        since_ms: It hid none of them before this time.
+        after: The digest of the last element that was read; empty before the first page.
+        bottom: The key's clear timestamp when the first page was read.
+        again_ms: If the key was queued again after the first page, the ``since_ms`` of a second pass.
+        confirmed_ms: When the other replicas confirmed the key's record; 0 if they were not asked.
     """
 
     name: bytes
@@ -67,7 +72,7 @@ class HiddenElements:
         skew_ms: The bound on the difference between two clocks.
 
     Attributes:
-        removed: Elements since the start.
+        removed: The number of elements removed since the node started.
     """
 
     def __init__(self, store: Store, to_leaders: ToLeaders, reviver: Reviver, skew_ms: int) -> None:
@@ -77,7 +82,8 @@ class HiddenElements:
         self._store = store
         self._to_leaders = to_leaders
         self._keys: OrderedDict[bytes, _EndedKey] = OrderedDict()
-        # The bottoms of large live collections. Without them each EXPIRE would cost a read of all elements.
+        # For large live collections, the clear timestamp up to which elements were removed. Without it each
+        # EXPIRE would cost a read of all elements.
         self._cleared: dict[bytes, int] = {}
 
     def __len__(self) -> int:
@@ -102,12 +108,12 @@ class HiddenElements:
         return all(time is None or time > since_ms for time in times)
 
     def step(self, now_ms: int) -> bool:
-        """Read a page of elements; False if no key waits. After a ``StorageError`` the keys still wait."""
+        """Process a page of elements; False if no key is queued. A ``StorageError`` leaves keys queued."""
         engine, flushed = self._store.engine, self._store.buckets.leaving
         hidden: dict[Copies, tuple[list[bytes], bytearray]] = defaultdict(lambda: ([], bytearray()))
         reached: list[tuple[bytes, bytes]] = []
         count, size = _STEP_ELEMENTS, _PAGE_BYTES
-        # The keys are read for each page, because a later expiry may have arrived.
+        # Reread the keys' records for each page, because a later expiry may have arrived.
         waiting = list(islice(self._keys.items(), _PAGE_COLLECTIONS))
         heads = self._store.sets([digest for digest, _ in waiting], _PAGE_BYTES)
         for (digest, ended), head in zip(waiting, heads, strict=False):
@@ -134,16 +140,18 @@ class HiddenElements:
             reached.append((digest, b"" if page.last == last else page.last))
             if not bucket.is_exact:
                 bottom = self._settle_newer(digest, ended, stored, bottom, page, at_ms)
-            found, fingerprints = versions.hidden_elements(*page[1:6], ended.name, bottom)
-            if found and bucket.is_exact:
-                self._to_leaders([entry for entry in engine.entries(b"".join(found)) if entry.value], now_ms)
-            elif found:
-                all_found, all_fingerprints = hidden[bucket.properties.n]
-                all_found += found
+            digests, fingerprints = versions.hidden_elements(*page[1:6], ended.name, bottom)
+            if digests and bucket.is_exact:
+                self._to_leaders(
+                    [entry for entry in engine.entries(b"".join(digests)) if entry.value], now_ms
+                )
+            elif digests:
+                all_digests, all_fingerprints = hidden[bucket.properties.n]
+                all_digests += digests
                 all_fingerprints += fingerprints
-        for n, (all_found, all_fingerprints) in hidden.items():
-            self._store.remove_elements(n, all_found, all_fingerprints)
-            self.removed += len(all_found)
+        for n, (all_digests, all_fingerprints) in hidden.items():
+            self._store.remove_elements(n, all_digests, all_fingerprints)
+            self.removed += len(all_digests)
         for digest, after in reached:
             self._advance(digest, after)
         return bool(reached)
@@ -151,15 +159,15 @@ class HiddenElements:
     def _settle_newer(
         self, digest: bytes, ended: _EndedKey, stored: bytes, bottom: int, page: PackedScan, now_ms: int
     ) -> int:
-        """Revive an ended key if a page has a newer element. Returns the stamp up to which elements go."""
-        floor = self._store.buckets.of(ended.name).floor
-        if has_value(typed.look(stored, floor, now_ms)):
+        """Revive an ended key if the page has a newer element. Returns the timestamp to remove up to."""
+        flushed_at = self._store.buckets.of(ended.name).floor
+        if has_value(typed.look(stored, flushed_at, now_ms)):
             return bottom
-        has_expired = is_expired(stored, floor, now_ms)
-        if has_expired and not is_expired(stored, floor, ended.confirmed_ms or -1):
-            # The head would end the older elements on a replica that knows a later expiry.
+        has_expired = is_expired(stored, flushed_at, now_ms)
+        if has_expired and not is_expired(stored, flushed_at, ended.confirmed_ms or -1):
+            # Do not revive yet: the head would end the older elements on a replica that knows a later expiry.
             return bottom
-        # A fast clock may have stamped an element after the expiry, on a node that had not heard of it.
+        # A node with a fast clock that had not seen the expiry may have timestamped an element after it.
         last = bottom + self._skew if has_expired else bottom
         if kind := newer_kind(page, ended.name, last, now_ms):
             self._reviver.revive(digest, ended.name, stored, bottom, kind)
@@ -167,7 +175,7 @@ class HiddenElements:
         return last
 
     def _bottom_of(self, digest: bytes, head: bytes, bucket: Bucket, now_ms: int) -> int:
-        """The stamp up to which a key hides elements; 0 if none of them is left to remove."""
+        """Return the timestamp up to which a key hides elements; 0 if none is left to remove."""
         kind, _, bottom = typed.glance(head, bucket.floor, now_ms, False)[:3]
         return 0 if bottom <= bucket.floor or (kind and self._cleared.get(digest) == bottom) else bottom
 
@@ -194,7 +202,7 @@ class CollectionSweeper(TombstoneSweeper):
         self._used: dict[bytes, int] = {}
 
     def last_used(self, digest: bytes) -> int:
-        """A stamp above the tombstones that a long-lived collection has lost; 0 if none is known."""
+        """Return a timestamp above the purged element tombstones of a long-lived collection, or 0."""
         return self._used.get(digest[:KEY_DIGEST_BYTES], 0)
 
     def note_used(self, elements: Sequence[Entry], bucket: Bucket) -> None:
@@ -217,7 +225,7 @@ class CollectionSweeper(TombstoneSweeper):
             old = super()._purgeable(entries, bucket)
             self.note_used(old, bucket)
             return old
-        # A key stays while it has elements, which may have arrived after its delete.
+        # A key's tombstone stays while it has elements, which may have arrived after the delete.
         hiding: set[bytes] = set()
         for entry in entries if _may_hold_elements(store, bucket) else ():
             if store.engine.scan(*range_of(entry.digest), 1, 1, bucket.space | ELEMENTS):
@@ -226,9 +234,9 @@ class CollectionSweeper(TombstoneSweeper):
         return [entry for entry in super()._purgeable(entries, bucket) if entry.digest not in hiding]
 
 
-def _remember(stamps: dict[bytes, int], place: bytes, stamp: int) -> None:
+def _remember(table: dict[bytes, int], digest: bytes, stamp: int) -> None:
     """Store a timestamp in a bounded table, which evicts its oldest entry."""
-    stamps.pop(place, None)
-    stamps[place] = stamp
-    if len(stamps) > _REMEMBERED_MAX:
-        del stamps[next(iter(stamps))]
+    table.pop(digest, None)
+    table[digest] = stamp
+    if len(table) > _REMEMBERED_MAX:
+        del table[next(iter(table))]

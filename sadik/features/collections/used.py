@@ -1,4 +1,4 @@
-"""A transaction's notes on the elements of one key.
+"""The state that a ``Transaction`` keeps for the elements of one key, in ``Record.collection``.
 
 This module is compiled (``used.pxd``).
 """
@@ -10,7 +10,7 @@ from typing import Final
 from sadik.kernels import collection_index as kernel
 from sadik.node.data.records import Record
 
-# These placeholders serve until the first element is used or changed. Reads of a whole collection use none.
+# Shared empty placeholders, which save allocations: a read of a whole collection needs neither.
 _NO_RECORDS: Final[list[Record]] = []
 _NO_CHANGES: Final[dict[Record, None]] = {}
 
@@ -20,16 +20,19 @@ class UsedElements:
 
     Attributes:
         records: The elements that commands have used.
-        unshown: The elements that have changed since ``shown`` was shown.
-        shown: The collection with the transaction's changes; None until a command looks at it.
-        is_shared: ``shown`` is the node's own collection.
-        is_ended: A write to the key has ended all stored elements.
-        is_compared: Replicas compare the stored collection, so nobody asks for single elements.
-        witness: An element that was live when the transaction looked last.
-        exists: Another node says that the stored collection has an element; None if no node has said so.
+        unshown: The changed elements that have not been applied to ``shown`` yet.
+        shown: The collection as commands see it, with the transaction's changes; None until one reads it.
+        is_shared: ``shown`` is the collection in the node's cache, and not a private copy.
+        is_ended: A write to the key has hidden all stored elements.
+        is_compared: The whole collection is compared with the replicas, so single elements need no quorum
+            read.
+        witness: An element that was live when the transaction last checked, and so proves that the key
+            exists.
+        exists: Another node's report on whether the stored collection has an element; None without one.
         read_in: The number of the last step that has read the whole collection.
-        seen, seen_fingerprint: The stored collection that commands have looked at, and its fingerprint then.
-        was_guarded: Whether the key had a guard when commands looked; None if they have not.
+        seen, seen_fingerprint: The stored collection that commands have read, and its fingerprint at that
+            time.
+        was_guarded: Whether the key had a guard when commands checked; None if they have not.
     """
 
     def __init__(self) -> None:

@@ -1,14 +1,16 @@
-"""Tells nodes whose clients wait for a collection that it has elements.
+"""Wake-ups for blocking commands such as BLPOP and XREAD, used by ``commands/waiting.py``.
 
-A node that waits sends one WATCH to the key's coordinator. The coordinator answers with one WAKE when the
-collection has an element, and at once if it has one already. So no element is missed between a pop that has
-found nothing and the WATCH.
+The WATCH message here is unrelated to the WATCH command. A node with blocked clients sends one WATCH to the
+key's coordinator. The coordinator replies with one WAKE when the collection has an element, or immediately if
+it already has one. So no element is missed between an empty pop and the WATCH.
 
-A WAKE promises nothing. A node also wakes itself if the coordinator is lost, or the key gets another one.
+A WAKE is only a prompt to retry, and guarantees no element. A node also wakes its own clients if the
+coordinator becomes unreachable, or the key gets another coordinator.
 
-The coordinator wakes one node at a time, and begins with the one whose client has waited longest. That node
-sends another WATCH once its clients have tried their pops. Until then the next node waits, and so do other
-pops of the key. Otherwise the nearest client would get the first element, and not the oldest one.
+For fairness the coordinator wakes one node at a time, starting with the one whose client has waited longest.
+That node's *turn* ends when its clients have tried their pops and it sends another WATCH. Until then the next
+node waits, and so do other pops of the key. Otherwise the nearest client would get the first element, instead
+of the oldest one.
 """
 
 from __future__ import annotations
@@ -39,13 +41,14 @@ _HEAD_START_S: Final = 0.25
 """The longest time for which a pop or a waiting node lets older clients go first, on fast links."""
 _TURN_ROUND_TRIPS: Final = 2
 _POLL_NS: Final = 500_000_000
-"""The time between two tries of a client if no coordinator can tell it of elements."""
+"""The polling interval of a blocked client that no coordinator can notify."""
 
 
 class Watched(NamedTuple):
-    """A key, and the kind of collection that clients wait for. Entries of a stream count ``after`` a name.
+    """A key, and the kind of collection that clients wait for.
 
-    The consumers of a group give the name of the group's record instead.
+    For a stream, only entries whose names sort after ``after`` count. For the consumers of a group, ``after``
+    is instead the name of the group's record.
     """
 
     bucket: bytes
@@ -58,8 +61,8 @@ class Watch(Packed, array_like=True, frozen=True):
     """The payload of WATCH and WAKE.
 
     Attributes:
-        number: In a WATCH, the wall clock at which the oldest client came; 0 if no client waits any more. In
-            a WAKE, the number of elements.
+        number: In a WATCH, the wall-clock time at which the oldest client blocked; 0 cancels the watch. In a
+            WAKE, the number of elements.
     """
 
     bucket: BucketName
@@ -80,17 +83,17 @@ class Watches(Feature):
         self._store = store
         self._peers = peers
         self._cache = local.cache
-        # For this node's clients: the coordinator that was asked, and the call that wakes them.
+        # For this node's clients: the coordinator that got the WATCH, and the callback that wakes them.
         self._own: dict[Watched, tuple[NodeId, Callable[[int], None]]] = {}
         self._routed_by: object = None
         # As a coordinator, by the token of the key: the nodes that wait, each with its oldest arrival.
         self._watchers: dict[int, dict[Watched, dict[NodeId, int]]] = {}
-        # By token, the nodes that were woken and have not reported since, with the time of each WAKE.
+        # By token, the woken nodes that have not sent their next WATCH yet, with the time of each WAKE.
         self._woken: dict[int, dict[tuple[Watched, NodeId], int]] = {}
         self._deferred_pops: dict[int, asyncio.Future[None]] = {}
         self._changed: dict[int, None] = {}
         self._unsettled: dict[int, None] = {}
-        # Watches that no write will wake, with their nodes.
+        # Watches that no write will wake, with their nodes. They are woken periodically instead.
         self._polled: dict[tuple[NodeId, Watched], None] = {}
         self._polled_ns = 0
         peers.on_batch(Kind.WATCH, self._on_watches)
@@ -116,70 +119,76 @@ class Watches(Feature):
         own = self._own.pop(place, None)
         self._send(self._coordinator_of(place) if own is None else own[0], Kind.WATCH, place, 0)
 
-    def _coordinator_of(self, place: Watched) -> NodeId:
-        return self._routing.route(place.bucket, place.key) or self._batches.node
+    def _coordinator_of(self, watched: Watched) -> NodeId:
+        return self._routing.route(watched.bucket, watched.key) or self._batches.node
 
-    def _wake(self, place: Watched, elements: int = 1) -> None:
-        if (own := self._own.pop(place, None)) is not None:
+    def _wake(self, watched: Watched, elements: int = 1) -> None:
+        if (own := self._own.pop(watched, None)) is not None:
             own[1](max(elements, 1))
 
     # Messages.
 
-    def _send(self, node: NodeId, kind: Kind, place: Watched, number: int) -> bool:
+    def _send(self, node: NodeId, kind: Kind, watched: Watched, number: int) -> bool:
         if node != self._batches.node:
-            return self._peers.send(node, kind, self._peers.next_request(), (encode(Watch(*place, number)),))
+            return self._peers.send(
+                node, kind, self._peers.next_request(), (encode(Watch(*watched, number)),)
+            )
         if kind == Kind.WATCH:
-            self._register(node, place, number)
+            self._register(node, watched, number)
         else:
-            self._wake(place, number)
+            self._wake(watched, number)
         return True
 
     def _on_watches(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
         self._receive(messages, self._register)
 
     def _on_wakes(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
-        self._receive(messages, lambda node, place, elements: self._wake(place, elements))
+        self._receive(messages, lambda node, watched, elements: self._wake(watched, elements))
 
     def _receive(
         self, messages: Sequence[tuple[NodeId, Frame]], take: Callable[[NodeId, Watched, int], None]
     ) -> None:
         for node, frame in messages:
             try:
-                one = decoded(frame.payload, Watch)
-                take(node, Watched(one.bucket, one.key, one.kind, one.after), one.number)
+                watch = decoded(frame.payload, Watch)
+                take(node, Watched(watch.bucket, watch.key, watch.kind, watch.after), watch.number)
             except SadikError as error:
                 log.warning("node %s sent a malformed watch: %s", node, error)
 
     def _on_link_down(self, node: NodeId, reason: str) -> None:
-        for place in [place for place, (asked, _) in self._own.items() if asked == node]:
-            self._polled[self._batches.node, place] = None
-        for token, places in list(self._watchers.items()):
-            for place in list(places):
-                self._drop(token, place, node)
+        for watched in [watched for watched, (asked, _) in self._own.items() if asked == node]:
+            self._polled[self._batches.node, watched] = None
+        for token, watches in list(self._watchers.items()):
+            for watched in list(watches):
+                self._drop(token, watched, node)
         self._end_turns(lambda woken, at_ns: woken == node)
 
     def on_bucket(self, name: bytes) -> None:
-        """Begin the watches of a bucket anew, because its keys may have other digests or coordinators."""
+        """Restart the watches of a changed bucket, because its keys may have new digests or coordinators."""
         bucket = self._store.buckets.get(name)
-        for token, places in list(self._watchers.items()):
-            for place in [place for place in places if place.bucket == name]:
-                if token != token_of(HashedKey.of(bucket, place.key).digest):
-                    for node in list(places[place]):
-                        self._drop(token, place, node)
-        for place in [] if bucket.is_paused else [place for place in self._own if place.bucket == name]:
-            self._polled[self._batches.node, place] = None
+        for token, watches in list(self._watchers.items()):
+            for watched in [watched for watched in watches if watched.bucket == name]:
+                if token != token_of(HashedKey.of(bucket, watched.key).digest):
+                    for node in list(watches[watched]):
+                        self._drop(token, watched, node)
+        for watched in (
+            [] if bucket.is_paused else [watched for watched in self._own if watched.bucket == name]
+        ):
+            self._polled[self._batches.node, watched] = None
 
     def on_tick(self, now_ns: int) -> None:
-        """Wake the clients that no write wakes, and end the turns of nodes that do not report."""
+        """Wake rerouted and polling clients, and end the turns of nodes that are degraded or overdue."""
         if self._batches.routes is not self._routed_by:
             self._routed_by = self._batches.routes
-            for place in [place for place, own in self._own.items() if own[0] != self._coordinator_of(place)]:
-                self._send(self._own[place][0], Kind.WATCH, place, 0)
-                self._wake(place)
+            for watched in [
+                watched for watched, own in self._own.items() if own[0] != self._coordinator_of(watched)
+            ]:
+                self._send(self._own[watched][0], Kind.WATCH, watched, 0)
+                self._wake(watched)
         if self._polled and now_ns - self._polled_ns > _POLL_NS:
             polled, self._polled, self._polled_ns = self._polled, {}, now_ns
-            for node, place in polled:
-                self._send(node, Kind.WAKE, place, 1)
+            for node, watched in polled:
+                self._send(node, Kind.WAKE, watched, 1)
         self._changed |= self._unsettled
         if not (self._changed or self._woken):
             return
@@ -208,13 +217,13 @@ class Watches(Feature):
         await asyncio.wait([self._deferred_pops[token]], timeout=self._head_start_s())
 
     def _head_start_s(self) -> float:
-        """A woken node hears of its turn, pops by way of the coordinator, and reports."""
+        """The time for a woken node to get its WAKE, pop via the coordinator, and send its next WATCH."""
         return _HEAD_START_S + self._peers.limits.extra_ms(_TURN_ROUND_TRIPS) / 1000
 
-    def _note_served(self, token: int, place: Watched, node: NodeId) -> None:
+    def _note_served(self, token: int, watched: Watched, node: NodeId) -> None:
         """Note that the clients of a woken node have tried their pops."""
         turns = self._woken.get(token, {})
-        if turns.pop((place, node), None) is not None:
+        if turns.pop((watched, node), None) is not None:
             if not turns:
                 del self._woken[token]
             self._check_soon([token])
@@ -222,30 +231,30 @@ class Watches(Feature):
     def _end_turns(self, is_over: Callable[[NodeId, int], bool]) -> None:
         """Stop waiting for some woken nodes. ``is_over`` takes a node, and the time of its WAKE."""
         for token, turns in list(self._woken.items()):
-            for place, node in [turn for turn, at_ns in turns.items() if is_over(turn[1], at_ns)]:
-                self._note_served(token, place, node)
+            for watched, node in [turn for turn, at_ns in turns.items() if is_over(turn[1], at_ns)]:
+                self._note_served(token, watched, node)
 
-    def _register(self, node: NodeId, place: Watched, since_ms: int) -> None:
-        named = HashedKey.of(self._store.buckets.get(place.bucket), place.key)
+    def _register(self, node: NodeId, watched: Watched, since_ms: int) -> None:
+        named = HashedKey.of(self._store.buckets.get(watched.bucket), watched.key)
         token, view = token_of(named.digest), self._batches.view
-        targets = view.targets(named.bucket.properties.n, place.bucket)
-        self._note_served(token, place, node)
+        targets = view.targets(named.bucket.properties.n, watched.bucket)
+        self._note_served(token, watched, node)
         if not since_ms:
-            self._drop(token, place, node)
+            self._drop(token, watched, node)
         elif view.me not in targets.primaries[view.partition_of(named.digest)]:
-            # A fallback stores no element in its own data.
-            self._polled[node, place] = None
+            # This node is a fallback, which stores elements only as hints, so no write would wake the watch.
+            self._polled[node, watched] = None
         else:
-            self._watchers.setdefault(token, {}).setdefault(place, {})[node] = since_ms
+            self._watchers.setdefault(token, {}).setdefault(watched, {})[node] = since_ms
             self._store.changes.listen(token, self._on_change)
             self._check_soon([token])
 
-    def _drop(self, token: int, place: Watched, node: NodeId) -> None:
-        places = self._watchers.get(token, {})
-        if places.get(place, {}).pop(node, None) is None or places[place]:
+    def _drop(self, token: int, watched: Watched, node: NodeId) -> None:
+        watches = self._watchers.get(token, {})
+        if watches.get(watched, {}).pop(node, None) is None or watches[watched]:
             return
-        del places[place]
-        if not places:
+        del watches[watched]
+        if not watches:
             del self._watchers[token]
             self._store.changes.leave(token, self._on_change)
 
@@ -254,7 +263,7 @@ class Watches(Feature):
             self._check_soon([token])
 
     def _check_soon(self, tokens: Sequence[int]) -> None:
-        """Check some keys for elements at the end of the present turn."""
+        """Check some keys for elements at the end of this event loop iteration."""
         if not self._changed:
             asyncio.get_running_loop().call_soon(self._wake_watchers)
         self._changed |= dict.fromkeys(tokens)
@@ -262,47 +271,47 @@ class Watches(Feature):
     def _wake_watchers(self) -> None:
         changed, self._changed = self._changed, {}
         for token in changed:
-            for place, nodes in list(self._watchers.get(token, {}).items()):
-                if (elements := self._count(place)) is None:
-                    self._polled |= {(node, place): None for node in nodes}
+            for watched, nodes in list(self._watchers.get(token, {}).items()):
+                if (elements := self._count(watched)) is None:
+                    self._polled |= {(node, watched): None for node in nodes}
                 elif elements > 0:
-                    self._wake_next(token, place, nodes, elements)
+                    self._wake_next(token, watched, nodes, elements)
             if token in self._deferred_pops and token not in self._woken:
                 self._deferred_pops.pop(token).set_result(None)
 
-    def _wake_next(self, token: int, place: Watched, nodes: dict[NodeId, int], elements: int) -> None:
+    def _wake_next(self, token: int, watched: Watched, nodes: dict[NodeId, int], elements: int) -> None:
         """Wake the node with the oldest client for its share of the elements, or all readers of a stream."""
         is_for_all = elements >= _ALL_READERS
-        if not is_for_all and any(woken == place for woken, _ in self._woken.get(token, ())):
+        if not is_for_all and any(woken == watched for woken, _ in self._woken.get(token, ())):
             return
         share = max(elements // len(nodes), 1)
         for node in sorted(nodes, key=nodes.__getitem__):
-            if not self._send(node, Kind.WAKE, place, share):
+            if not self._send(node, Kind.WAKE, watched, share):
                 self._unsettled[token] = None
                 continue
-            self._drop(token, place, node)
-            self._woken.setdefault(token, {})[place, node] = self._batches.now_ns()
+            self._drop(token, watched, node)
+            self._woken.setdefault(token, {})[watched, node] = self._batches.now_ns()
             if not is_for_all:
                 return
 
-    def _count(self, place: Watched) -> int | None:
-        """The elements that pops can take; one at least if the number is unknown. None asks for polls."""
+    def _count(self, watched: Watched) -> int | None:
+        """Return how many elements pops can take; 1 if there may be some, and None if nodes must poll."""
         store = self._store
-        named = HashedKey.of(store.buckets.get(place.bucket), place.key)
+        named = HashedKey.of(store.buckets.get(watched.bucket), watched.key)
         try:
-            cached = self._cache.current(named, place.kind, store.clock.wall_ms())
-            if place.after.startswith(GROUPS):
-                # If the group has gone, all of its consumers get the error. Only a read searches its gaps.
-                backlog = None if cached is None else backlog_of(cached.collection, place.after)
+            cached = self._cache.current(named, watched.kind, store.clock.wall_ms())
+            if watched.after.startswith(GROUPS):
+                # If the group is gone, wake all its consumers for the error. Only a read can search its gaps.
+                backlog = None if cached is None else backlog_of(cached.collection, watched.after)
                 count, has_gaps = backlog or (_ALL_READERS, False)
                 return None if has_gaps and not count else count
-            if cached is not None and place.after:
-                first, stop = cached.collection.by_name(place.after, None)
+            if cached is not None and watched.after:
+                first, stop = cached.collection.by_name(watched.after, None)
                 return _ALL_READERS * (first < stop)
             if cached is not None:
                 return len(cached.collection)
-            (record,) = store.records([(named.bucket, place.key)]).values()
-            return record.kind == place.kind and record.exists
+            (record,) = store.records([(named.bucket, watched.key)]).values()
+            return record.kind == watched.kind and record.exists
         except SadikError:
-            # The pop gets the error, or the answer of other replicas.
+            # Wake the client anyway: its pop gets either the error or the data of other replicas.
             return 1

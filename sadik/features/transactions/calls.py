@@ -1,7 +1,8 @@
-"""The messages that bring commands to the coordinator of their keys.
+"""Command forwarding: the CALLS messages that take commands to the coordinator of their keys.
 
-Commands travel apart from the operations of FORWARD. A message is answered as a whole, so a slow script would
-hold up the reads beside it.
+``commands/forwarding.py`` sends them through ``CommandForwarder``, and ``CallService`` receives them.
+Commands do not share the FORWARD messages of fast-path operations, because a message is answered as a whole,
+and a slow script would delay the reads in the same message.
 
 This module is compiled (``calls.pxd``).
 """
@@ -31,9 +32,13 @@ from sadik.node.data.items import BucketName
 from sadik.node.quorums.options import RequestOptions
 
 RETURNS_MAX: Final = 2
-"""Commands may cause their own delay, so without a limit they could go back and forth for ever."""
+"""How often a coordinator may return commands to their sender without running them.
+
+It returns commands that may have waited through a pause. Commands may cause that delay themselves, so without
+a limit they could go back and forth forever.
+"""
 _CALLS_MAX: Final = 512
-"""The most messages with commands under way. Further ones wait, because calls to other nodes are limited."""
+"""The most CALLS messages in flight. Further ones wait, because calls to other nodes are limited."""
 
 
 class CallOrigin(Packed, array_like=True, frozen=True):
@@ -41,8 +46,8 @@ class CallOrigin(Packed, array_like=True, frozen=True):
 
     Attributes:
         client: The id of a connection that wants no invalidations for its own writes, or 0.
-        event: Empty if the commands are parts of another one. They then have no keyspace events, and count as
-            neither hits nor misses.
+        event: Empty if the commands are subcommands of another command. They then emit no keyspace events,
+            and count as neither hits nor misses.
     """
 
     client: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -53,10 +58,10 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
     """Commands of one connection in their order, with the connection's options.
 
     Attributes:
-        is_part: The commands are parts of other commands.
-        is_monitored: The replies should bring the calls of scripts along.
-        returns: How often a coordinator has returned these commands.
-        left_ms: The time until their deadline; 0 if they have none, and from version 0.4.0.
+        is_part: The commands are subcommands of other commands.
+        is_monitored: The replies should include the calls that scripts made.
+        returns: How often a coordinator has returned these commands without running them.
+        left_ms: The time until their deadline; 0 if they have none, or if the sender runs version 0.4.0.
     """
 
     bucket: BucketName
@@ -71,12 +76,12 @@ class CallsOfClient(Packed, array_like=True, frozen=True, gc=False):
 
 
 class CallsRequest(Packed, array_like=True, frozen=True):
-    """Commands for the coordinator of their keys by ``layout``. The reply has their values.
+    """Commands for the node that coordinates their keys in ``layout``. The reply has their results.
 
     Attributes:
         unused: Always false.
-        fingerprints: The sender's copies of the keys, if it is their replica.
-        tag: ``Routes.tag`` of the view in which the sender has read its copies.
+        fingerprints: The fingerprints of the sender's copies of the keys, if it is their replica.
+        tag: ``Routes.tag`` of the view in which the sender read its copies.
     """
 
     clients: list[CallsOfClient]
@@ -93,7 +98,7 @@ class WriteRequest(Write, frozen=True):
 
 
 class WriteReply(Written, frozen=True):
-    """The result of a write. In an exact bucket it has a ``version`` (``conditions.version_of``)."""
+    """The result of a write, with a ``version`` in a strongly consistent bucket (``version_of``)."""
 
     version: bytes = b""
 
@@ -103,7 +108,7 @@ RunCalls: TypeAlias = Callable[[list[CallsOfClient], SentFingerprints | None, An
 
 
 class _CallsMessage:
-    """A message with commands. ``payload`` takes the layout's mark."""
+    """A CALLS message to send. ``payload`` encodes it for a given ``Layout.mark``."""
 
     def __init__(
         self, node: NodeId, payload: Callable[[int], bytes], timeout_ms: int, done: Answer, number: int
@@ -116,7 +121,7 @@ class CommandForwarder:
     """Forwards commands to other nodes.
 
     Attributes:
-        under_way: The numbers of the messages that have no answer yet.
+        under_way: The numbers of the unanswered messages, both in flight and waiting to be sent.
     """
 
     def __init__(self, batches: Batches, peers: Peers) -> None:
@@ -137,8 +142,8 @@ class CommandForwarder:
         """Have another node run commands.
 
         Args:
-            fingerprints: The present fingerprints of the keys. A retry in another layout leaves them out.
-            done: Gets their packed replies, or an error of ``Peers.call``. It is not called at once.
+            fingerprints: The current fingerprints of the keys. A retry under another layout omits them.
+            done: Gets the packed replies, or an error of ``Peers.call``. It is never called synchronously.
         """
         first, tag = self._batches.layout_mark, self._batches.tag
 
@@ -168,7 +173,7 @@ class CommandForwarder:
             asyncio.get_running_loop().call_soon(done, failure)
 
     def _on_answer(self, message: _CallsMessage, deadline_ns: int, outcome: bytes | Exception) -> None:
-        """End a message. A misrouted one is repeated after a tick, if that much time is left."""
+        """Complete a message. A misrouted one is retried after a tick, if its deadline allows."""
         if isinstance(outcome, Misrouted) and monotonic_ns(self._clock) + TICK_MS * 1_000_000 < deadline_ns:
             asyncio.get_running_loop().call_later(TICK_MS / 1000, self._attempt, message, deadline_ns)
             return
@@ -183,7 +188,8 @@ class CallService:
 
     Args:
         run_calls: Runs the commands of a message.
-        return_calls: Takes the place of ``run_calls`` for a message that may have waited through a pause.
+        return_calls: Is called instead of ``run_calls`` if the message may have waited through a pause of
+            this node, and so may be stale.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""Conditions of writes in exact buckets. The owner checks a condition and writes in one step."""
+"""Conditional writes (compare-and-set) in strongly consistent buckets.
+
+A ``Condition`` corresponds to HTTP's If-Match and If-None-Match. The leader checks it and writes atomically.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ class Condition(Packed, array_like=True, frozen=True):
     """The versions that a key must have, and those that it must not have.
 
     Attributes:
-        one_of: The key must have a value with one of these versions. None asks for nothing.
+        one_of: The key must have a value with one of these versions. None means no such requirement.
         none_of: The key must not have a value with one of these versions.
     """
 
@@ -35,9 +38,9 @@ class Condition(Packed, array_like=True, frozen=True):
 
 
 def version_of(record: Record) -> bytes:
-    """A tag of the newest value that changes with each write; empty if the key has no value.
+    """Return a version tag that changes with each write of a key; empty if the key has no value.
 
-    The payload is a part of the name, because an increment leaves the dot of a counter's value as it is.
+    The tag also covers the payload, because an increment does not change the dot of a counter's value.
     """
     value = record.value
     if value is None:

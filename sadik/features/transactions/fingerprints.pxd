@@ -12,11 +12,15 @@ from sadik.features.collections.collection_cache cimport CacheEntry, CollectionC
 from sadik.features.collections.comparison cimport OtherReplicas
 
 
-@cython.locals(cached=CacheEntry, collection=CollectionIndex, stored=bytes, bytes_left=Py_ssize_t, fingerprints=list)
-cpdef list fingerprints_of(BatchStore store, CollectionCache cache, Bucket bucket, list keys, OtherReplicas replicas, node)
+@cython.locals(
+    cached=CacheEntry, collection=CollectionIndex, stored=bytes, bytes_left=Py_ssize_t, fingerprints=list
+)
+cpdef list fingerprints_of(
+    BatchStore store, CollectionCache cache, Bucket bucket, list keys, OtherReplicas replicas, node
+)
 @cython.locals(copies=RemoteCopies, record=Record, cached=CacheEntry, reference=tuple, unasked=list)
 cpdef confirm(Transaction transaction, OtherReplicas replicas, SentFingerprints sent)
-cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes place, tuple seen)
-@cython.locals(owner=Record)
+cdef CacheEntry _read_if_short(CollectionCache cache, bytes name, bytes key_digest, tuple summary)
+@cython.locals(key_record=Record)
 cdef bint _is_of_new_key(Record record, OtherReplicas replicas, SentFingerprints sent) except -1
 cdef bint _has_same(Record record, OtherReplicas replicas, SentFingerprints sent) except -1

@@ -1,8 +1,9 @@
-"""Fingerprints that travel with forwarded commands, so that their coordinator need not ask.
+"""Fingerprints piggybacked on forwarded commands, which save their coordinator a quorum read.
 
-A node that forwards a command is often a replica of the command's keys. It reads its copies after the
-command has begun, so their fingerprints are as good as its answer to a question. With R=2 the coordinator
-needs no other answer if its own copies are the same. That saves a round trip.
+A node that forwards a command is often a replica of the command's keys. It reads its copies after the command
+has begun, so their fingerprints are as good as its response to a read request. With R=2 the coordinator needs
+no other response if its own copies match. ``quorum.py`` calls ``fingerprints_of`` on the sender, and
+``confirm`` on the coordinator.
 
 This module is compiled (``fingerprints.pxd``).
 """
@@ -25,7 +26,7 @@ from sadik.node.data.store import Store
 from sadik.storage.cold_reads import ColdRead
 
 _ORDERED: Final = frozenset((typed.SORTED, typed.LIST, typed.STREAM))
-"""The kinds of collections whose commands mostly need the order, and so all elements."""
+"""The kinds of collections whose commands mostly need the order, and therefore all elements."""
 
 
 def fingerprints_of(
@@ -36,38 +37,38 @@ def fingerprints_of(
     replicas: OtherReplicas,
     node: NodeId,
 ) -> list[KeyFingerprint]:
-    """This node's fingerprints of the keys for which it makes a quorum with another node.
+    """Return this node's fingerprints of the keys for which it forms a read quorum with ``node``.
 
-    While reads are deferred, cold keys are left out.
+    While cold reads are deferred, keys that are not in the page cache are left out.
     """
     get, bytes_left = store.engine.get, store.read_bytes_max
     bucket_name, rule, hasher, fingerprints = bucket.name, bucket.rule, bucket.hasher, []
-    floor, now_ms = bucket.floor, wall_ms(store.clock)
+    flushed_at, now_ms = bucket.floor, wall_ms(store.clock)
     for key in keys:
         name = digest.address_name(bucket_name, key)
-        place = digest.name_digest(name, rule, hasher)
-        if not replicas.is_enough(place, node):
+        key_digest = digest.name_digest(name, rule, hasher)
+        if not replicas.is_enough(key_digest, node):
             continue
         try:
-            stored = get(place) or b""
+            stored = get(key_digest) or b""
         except ColdRead:
             continue
         except CorruptRecord:
             store.check_losses()
             continue
-        record, cached = versions.fingerprint(place, stored), cache.get(place)
+        record, cached = versions.fingerprint(key_digest, stored), cache.get(key_digest)
         if cached is not None:
             cached.is_used = True
         elif stored:
-            cached = _read_if_short(cache, name, place, typed.glance(stored, floor, now_ms, False))
+            cached = _read_if_short(cache, name, key_digest, typed.glance(stored, flushed_at, now_ms, False))
         if cached is None or cached.collection.key != name:
-            fingerprints.append(KeyFingerprint(place, record))
+            fingerprints.append(KeyFingerprint(key_digest, record))
         else:
             collection = cached.collection
             collection.expire(now_ms)
             fingerprints.append(
                 KeyFingerprint(
-                    place,
+                    key_digest,
                     record,
                     collection.kind,
                     collection.fingerprint,
@@ -82,16 +83,19 @@ def fingerprints_of(
 
 
 def _read_if_short(
-    cache: CollectionCache, name: bytes, place: bytes, seen: tuple[int, ...]
+    cache: CollectionCache, name: bytes, key_digest: bytes, summary: tuple[int, ...]
 ) -> CacheEntry | None:
-    """Read a short collection into memory. Otherwise the coordinator's question would have it read."""
-    if seen[0] not in _ORDERED:
+    """Load a short ordered collection into the cache, as the coordinator's request would do anyway.
+
+    ``summary`` is the result of ``typed.glance`` for the key.
+    """
+    if summary[0] not in _ORDERED:
         return None
     try:
-        cache.read_small(name, place, seen[0], seen[2], True)
+        cache.read_small(name, key_digest, summary[0], summary[2], True)
     except (ColdRead, LimitReached):
         return None
-    return cache.get(place)
+    return cache.get(key_digest)
 
 
 def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerprints) -> None:
@@ -104,25 +108,25 @@ def confirm(transaction: Transaction, replicas: OtherReplicas, sent: SentFingerp
             unasked.append(record)
     transaction.unasked = unasked
     for reference, record in list(transaction.uncompared.items()):
-        theirs, cached = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
-        if theirs is None or cached is None or theirs.kind != reference[1]:
+        remote, cached = sent.by_digest.get(record.digest), transaction.index.get(record.digest)
+        if remote is None or cached is None or remote.kind != reference[1]:
             continue
-        if theirs.elements == cached.collection.fingerprint and _has_same(record, replicas, sent):
-            cached.note(sent.node, theirs.incarnation, theirs.mark, 0)
+        if remote.elements == cached.collection.fingerprint and _has_same(record, replicas, sent):
+            cached.note(sent.node, remote.incarnation, remote.mark, 0)
             copies.compared.add(reference)
             del transaction.uncompared[reference]
 
 
 def _is_of_new_key(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
-    """Whether a record is an element of a key that a quorum has no record of. Such a key has no elements."""
-    owner = record.owner
-    if owner is None or owner.first or record.first or not record.readable:
+    """Whether a record is an element of a key that a quorum has no record of, and so cannot exist."""
+    key_record = record.owner
+    if key_record is None or key_record.first or record.first or not record.readable:
         return False
-    return _has_same(owner, replicas, sent)
+    return _has_same(key_record, replicas, sent)
 
 
 def _has_same(record: Record, replicas: OtherReplicas, sent: SentFingerprints) -> bool:
-    theirs = sent.by_digest.get(record.digest)
-    if theirs is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
+    remote = sent.by_digest.get(record.digest)
+    if remote is None or not record.readable or not replicas.is_enough(record.digest, sent.node):
         return False
-    return theirs.record == versions.fingerprint(record.digest, record.base)
+    return remote.record == versions.fingerprint(record.digest, record.base)

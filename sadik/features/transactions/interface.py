@@ -1,4 +1,12 @@
-"""The steps of a transaction that need other nodes: route, ask, commit and tell."""
+"""``Replication``, the interface for the steps of a transaction that involve other nodes.
+
+The steps are route, ask, commit and tell (ARCHITECTURE.md, "Command execution"), and ``commands/`` calls
+them. ``quorum.py`` implements them for eventually consistent buckets, and
+``features/consistent/replication.py`` for strongly consistent ones.
+
+A *run* is one attempt to execute some commands in a ``Transaction``. A command's *need* is one of the
+constants below, and says on which node the command must run.
+"""
 
 from __future__ import annotations
 
@@ -13,27 +21,27 @@ from sadik.node.coordinator.updates import Failures
 from sadik.node.data.records import Record
 from sadik.node.quorums.options import RequestOptions
 
-# The node that a command needs.
+# The needs of commands, from the weakest to the strongest.
 THIS_NODE: Final = 0
-"""The command stays here, and takes copies of other nodes' records."""
+"""The command runs on this node, and fetches copies of other nodes' records."""
 ANY_NODE: Final = 1
 """The command reads single records, which any node can ask R replicas for."""
 REPLICA: Final = 2
 """The command reads a whole collection, or writes without the old value."""
 LIST_READER: Final = 3
-"""The command may read a list. It runs at the list's coordinator, unless that costs a far hop or R is 1."""
+"""The command may read a list. It runs at the list's coordinator, unless that may be remote or R is 1."""
 COORDINATOR: Final = 4
 """The command is an update: its write depends on the old value."""
 ONE_NODE: Final = 5
-"""The command takes elements, so it needs one node even if the bucket has its updates done anywhere."""
+"""The command pops elements, so it needs a single node even if the bucket allows updates anywhere."""
 
 
 class CommitOutcome(NamedTuple):
-    """The errors of a commit that was stored here.
+    """The errors of a commit that was stored locally, by key.
 
     Attributes:
         of_writes: The keys whose writes too few replicas have acknowledged.
-        of_reads: The keys whose reads do not count either.
+        of_reads: The keys whose reads must fail as well.
     """
 
     of_writes: Failures
@@ -44,11 +52,12 @@ SUCCESS: Final = CommitOutcome({}, {})
 
 
 class Replication(Protocol):
-    """Keeps the copies of some buckets in step.
+    """The replication protocol that transactions use in one kind of bucket.
 
     Attributes:
-        is_linearizable: Nothing may be handed out twice or be half isolated. So there are no guards, a
-            script sees only one partition, and a write may have a condition.
+        is_linearizable: No element may be handed out twice, and no transaction may be only partly isolated.
+            In such a bucket WATCH uses no guards, a script sees only one partition, and a write may be
+            conditional.
     """
 
     is_linearizable: bool
@@ -62,16 +71,16 @@ class Replication(Protocol):
     def route(
         self, bucket: Bucket, key: bytes, need: int, options: RequestOptions, is_sent: bool
     ) -> NodeId | None:
-        """The node that runs a command on a key; None for this node.
+        """Return the node that must run a command on a key; None for this node.
 
         Args:
-            is_sent: Another node has chosen this one.
+            is_sent: Another node has forwarded the command to this one.
         Raises:
             Misrouted: No node can run the command now, but one may soon.
         """
 
     def step_group(self, bucket: Bucket, key: bytes) -> Hashable:
-        """A value that is equal for keys whose updates follow each other on one node."""
+        """Return a value that is equal for keys whose updates are serialized on one node."""
 
     def is_one_group(self, bucket: Bucket) -> bool:
         """Whether all keys of a bucket can change in one commit."""
@@ -88,17 +97,17 @@ class Replication(Protocol):
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
-        """The options of a command that writes a key, and reads others. None stands for unknown keys."""
+        """Return the options for a command that writes ``key`` and reads ``others`` (None if unknown)."""
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction: ...
 
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
-        """The fingerprints that travel to a node with commands on some keys."""
+        """Return the fingerprints to piggyback on commands that are forwarded to ``node``."""
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
-        """Drop the questions of a run that the sender of its commands has answered by its fingerprints."""
+        """Skip the remote reads of a run that the piggybacked fingerprints already answer."""
 
     def ask(
         self,
@@ -108,10 +117,11 @@ class Replication(Protocol):
         done: Callable[[bool], None],
         is_update: bool = False,
     ) -> None:
-        """Ask other nodes for the data that a run has noted, and put their answers into its copies.
+        """Fetch what the run has marked as unconfirmed from other nodes, into ``transaction.copies``.
 
         Args:
-            done: Gets True if the answers bring neither news nor errors. It may be called at once.
+            done: Gets True if the responses bring neither newer data nor errors. It may be called
+                synchronously.
             is_update: A command of the run needs its key's coordinator.
         """
 
@@ -123,18 +133,18 @@ class Replication(Protocol):
         done: Callable[[CommitOutcome], None],
         is_update: bool = False,
     ) -> Failures | None:
-        """Store the changes of a valid run here, and tell the other replicas.
+        """Store the changes of a validated run locally, and replicate them.
 
         Args:
-            done: Called once the replies may leave, perhaps at once.
+            done: Called once the replies may be sent to the clients, possibly synchronously.
             is_update: As for ``ask``.
         Returns:
-            None, or the keys for which the commit is refused. Then nothing is stored, and ``done`` is not
+            None, or the errors by key if the commit is rejected. Then nothing is stored, and ``done`` is not
             called.
         """
 
     def mark(self, record: Record) -> str:
-        """A text that WATCH compares. It changes with each real change of a key."""
+        """Return the token that WATCH compares, which changes whenever the key really changes."""
 
     async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
-        """``mark`` at the node that decides on a key; None if a command must fetch it."""
+        """Return the key's ``mark`` at its leader; None if the caller must fetch it with a command."""

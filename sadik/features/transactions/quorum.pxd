@@ -27,7 +27,7 @@ cdef class PendingReads:
     cdef object _done
 
     @cython.locals(copies=RemoteCopies)
-    cpdef take_collection(self, tuple reference, found)
+    cpdef take_collection(self, tuple reference, result)
     cpdef count(self)
 
 
@@ -41,19 +41,19 @@ cdef class QuorumReplication:
     cdef object _siblings_max
     cdef Peers _peers
 
-    @cython.locals(facts=BucketQuorums)
+    @cython.locals(quorums=BucketQuorums)
     cdef BucketQuorums _facts(self, Bucket bucket)
-    @cython.locals(facts=BucketQuorums, transaction=Transaction)
+    @cython.locals(quorums=BucketQuorums, transaction=Transaction)
     cpdef begin(self, bucket, options, copies)
     cdef _other_replicas(self, bucket, options)
-    @cython.locals(facts=BucketQuorums)
+    @cython.locals(quorums=BucketQuorums)
     cdef _sizes_for(self, bucket, options)
     @cython.locals(pending=PendingReads)
     cpdef ask(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef commit(self, Transaction transaction, options, deadline_ns, done, bint is_update=*)
     cpdef state(self, Bucket bucket)
     @cython.locals(batch=Batch)
-    cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, news)
+    cpdef _take_records(self, PendingReads pending, deadline_ns, Flight flight, remote_sets)
     cpdef confirm(self, Transaction transaction, options, SentFingerprints sent)
 
 

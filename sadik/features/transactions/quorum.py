@@ -1,6 +1,9 @@
-"""Plain buckets: a transaction asks R replicas for what it has read, and W replicas acknowledge its writes.
+"""Quorum replication of transactions in eventually consistent buckets.
 
-The questions on records and those on whole collections leave together, so they take one round trip.
+``QuorumReplication`` implements ``Replication``, whose methods ``interface.py`` documents. It validates what
+a run has read against R replicas (``ask``), and waits until W replicas have acknowledged its writes
+(``commit``). The requests for single records and those for whole collections are sent together, so they take
+one round trip.
 
 This module is compiled (``quorum.pxd``).
 """
@@ -47,12 +50,12 @@ from sadik.node.repair.hints import HintStore
 
 
 class BucketQuorums:
-    """The facts that follow from the properties of a bucket under one set of routes.
+    """The quorum parameters of a bucket, cached for one version of its properties and the routes.
 
     Attributes:
         is_one_group: All nodes hold all keys, or all keys are in one partition.
         holds_all: This node holds all keys.
-        quorum_sizes, replicas: For requests without options.
+        quorum_sizes, replicas: The values for requests without options.
     """
 
     def __init__(self, bucket: Bucket, routes: Routes, collections: CollectionReader) -> None:
@@ -69,7 +72,7 @@ class BucketQuorums:
 
 
 class QuorumReplication:
-    """The ``Replication`` of plain buckets."""
+    """The ``Replication`` of eventually consistent buckets."""
 
     is_linearizable = False
 
@@ -121,40 +124,40 @@ class QuorumReplication:
         return self._facts(bucket).is_one_group
 
     def _facts(self, bucket: Bucket) -> BucketQuorums:
-        facts, routes = self._last_facts, self._batches.routes
+        quorums, routes = self._last_facts, self._batches.routes
         if (
-            facts is None
-            or facts.routes is not routes
-            or facts.properties is not bucket.properties
-            or facts.name != bucket.name
+            quorums is None
+            or quorums.routes is not routes
+            or quorums.properties is not bucket.properties
+            or quorums.name != bucket.name
         ):
-            facts = self._last_facts = BucketQuorums(bucket, routes, self._collections)
-        return facts
+            quorums = self._last_facts = BucketQuorums(bucket, routes, self._collections)
+        return quorums
 
     def options_of_write(
         self, bucket: Bucket, key: bytes, others: Sequence[bytes] | None, options: RequestOptions
     ) -> RequestOptions:
         return options
 
-    # Runs.
+    # Running transactions.
 
     def begin(self, bucket: Bucket, options: RequestOptions, copies: RemoteCopies) -> Transaction:
-        facts = self._facts(bucket)
+        quorums = self._facts(bucket)
         transaction = Transaction(
             self._store,
             self._local,
             bucket,
             copies,
-            not facts.is_alone,
-            None if facts.holds_all else self._prepare,
+            not quorums.is_alone,
+            None if quorums.holds_all else self._prepare,
             self.set_bytes_max,
             self._siblings_max,
         )
-        transaction.is_one_group = facts.is_one_group
+        transaction.is_one_group = quorums.is_one_group
         return transaction
 
     def _prepare(self, transaction: Transaction, record: Record) -> None:
-        """If this node is no replica of a record, let the fallback coordinator handle the record."""
+        """If this node is not a primary of a record, let the fallback coordinator handle the record."""
         if record.owner is not None:
             record.is_foreign = record.owner.is_foreign
         else:
@@ -169,7 +172,7 @@ class QuorumReplication:
             return f"{self._local.marks.of(record.digest, self._batches.view.layout)} {record.exists}"
         if not record.exists:
             return ""
-        values = [] if record.kind else [(one.actor, one.stamp) for one in record.siblings()]
+        values = [] if record.kind else [(sibling.actor, sibling.stamp) for sibling in record.siblings()]
         collection = record.collection.shown if record.kind else None
         return repr(
             (
@@ -184,21 +187,23 @@ class QuorumReplication:
     async def remote_mark(self, bucket: Bucket, key: bytes, options: RequestOptions) -> str | None:
         return None
 
-    # Questions.
+    # Quorum reads.
 
     def fingerprints_of(
         self, bucket: Bucket, keys: list[bytes], options: RequestOptions, node: NodeId
     ) -> list[KeyFingerprint]:
         if self._batches.has_earlier or self._batches.touched.is_recording:
-            # An update of a key's earlier coordinator may still be on its way.
+            # An update from a key's previous coordinator may still be in flight.
             return []
-        found = fingerprints.fingerprints_of(
+        prints = fingerprints.fingerprints_of(
             self._store, self._local.cache, bucket, keys, self._other_replicas(bucket, options), node
         )
         if self._hints.has_sets:
-            # Hints count in the answer to a question, and fingerprints leave them out.
-            return [one for one in found if not self._hints.may_have_sets(one.digest)]
-        return found
+            # A response to a read includes this node's hints, but a fingerprint does not.
+            return [
+                fingerprint for fingerprint in prints if not self._hints.may_have_sets(fingerprint.digest)
+            ]
+        return prints
 
     def confirm(self, transaction: Transaction, options: RequestOptions, sent: SentFingerprints) -> None:
         if self._hints.has_sets and self._hints.may_have_sets(b"".join(sent.by_digest)):
@@ -212,10 +217,10 @@ class QuorumReplication:
         return self._collections.replicas(self._batches.routes, bucket, self._sizes_for(bucket, options))
 
     def _sizes_for(self, bucket: Bucket, options: RequestOptions) -> QuorumSizes:
-        facts = self._facts(bucket)
+        quorums = self._facts(bucket)
         if options is DEFAULT:
-            return facts.quorum_sizes
-        return facts.routes.widened(quorum_sizes_of(bucket.properties, options, facts.n), facts.n)
+            return quorums.quorum_sizes
+        return quorums.routes.widened(quorum_sizes_of(bucket.properties, options, quorums.n), quorums.n)
 
     def ask(
         self,
@@ -238,7 +243,7 @@ class QuorumReplication:
                 covered = self._collections.compare(
                     bucket, transaction.uncompared, quorum_sizes, deadline_ns, pending.take_collection
                 )
-                # A comparison that fails may have met another record, so later questions ask for the records.
+                # A failed comparison may have met a different key record, so later asks read the records too.
                 if transaction.copies.asks == 1:
                     pending.records = _uncovered(pending.records, covered)
             if pending.records:
@@ -249,32 +254,34 @@ class QuorumReplication:
             self._peers.flush()
         pending.count()
 
-    def _take_records(self, pending: PendingReads, deadline_ns: int, flight: Flight, news: News) -> None:
+    def _take_records(
+        self, pending: PendingReads, deadline_ns: int, flight: Flight, remote_sets: News
+    ) -> None:
         batch, records, copies = flight.batch, pending.records, pending.transaction.copies
-        if not news and not batch.errors and not batch.has_place(columns.END):
+        if not remote_sets and not batch.errors and not batch.has_place(columns.END):
             _note_asked(copies, records)
             pending.count()
             return
         pending.is_same = False
-        # A replica stops its answer at the read limit. A second question on fewer records may succeed.
+        # A replica truncates its response at the read limit. A second request for fewer records may succeed.
         asks_again = bool(flight.theirs) and len(batch.errors) < batch.count
         asks_again &= self._batches.now_ns() < deadline_ns
-        own = []
+        repairs = []
         for i, record in enumerate(records):
             if i in batch.errors and not asks_again:
                 copies.failed[record.digest] = batch.errors[i]
             if i in batch.errors or batch.places[i] == columns.END:
                 continue
             copies.asked.add(record.digest)
-            if i in news:
+            if i in remote_sets:
                 copies.sets[record.digest] = merged = versions.merge(
-                    copies.sets.get(record.digest, b""), news[i]
+                    copies.sets.get(record.digest, b""), remote_sets[i]
                 )
                 if merged and merged != record.base and record.readable and not record.is_foreign:
-                    own.append((record.digest, record.name, merged))
-        if own:
-            # Collections in memory, marks and waiting clients hear of the news in this way.
-            repair_own(self._store, own)
+                    repairs.append((record.digest, record.name, merged))
+        if repairs:
+            # Storing the newer sets also updates cached collections, WATCH marks and blocked clients.
+            repair_own(self._store, repairs)
         pending.count()
 
     # Commits.
@@ -289,7 +296,7 @@ class QuorumReplication:
     ) -> Failures | None:
         records, bucket = transaction.changes(), transaction.bucket
         given, tell = None if options is DEFAULT else options, partial(_tell, done)
-        # A guard is no result that a later read must see.
+        # Taking or releasing a guard is not a result that later reads must see.
         may_write_back = is_update and transaction.asks and not transaction.changes_guards
         if (
             may_write_back
@@ -318,11 +325,12 @@ def _tell(done: Callable[[CommitOutcome], None], failures: Failures) -> None:
 
 
 class PendingReads:
-    """Counts the answers to the questions of one run.
+    """Counts the responses to the quorum reads of one run.
 
     Attributes:
-        records: The records that are asked for. The comparison of a collection covers the record of its key.
-        open: The questions without an answer, and one more until all are sent.
+        records: The records to read. The comparison of a collection also covers the record of its key.
+        open: The number of unanswered requests, plus one until all have been sent.
+        is_same: No response so far has brought newer data or an error.
     """
 
     def __init__(self, transaction: Transaction, done: Callable[[bool], None]) -> None:
@@ -333,29 +341,29 @@ class PendingReads:
         self._done = done
 
     def refuse(self, failure: SadikError) -> None:
-        """Fail all records, because none was asked for."""
+        """Fail all records, because the read was rejected before it was sent."""
         self.transaction.copies.failed.update({record.digest: failure for record in self.records})
         self.is_same = False
         self.count()
 
-    def take_collection(self, reference: CollectionRef, found: bool | LocalCopy | SadikError | None) -> None:
+    def take_collection(self, reference: CollectionRef, result: bool | LocalCopy | SadikError | None) -> None:
         """Record the result of a collection's quorum read (``CollectionReader.compare``)."""
         copies = self.transaction.copies
-        if found is not True:
+        if result is not True:
             self.is_same = False
-        if isinstance(found, SadikError):
-            copies.failed[reference] = found
-            if isinstance(found, Unavailable) and reference[0] not in copies.asked:
-                copies.failed[reference[0]] = found
-        elif found is None:
+        if isinstance(result, SadikError):
+            copies.failed[reference] = result
+            if isinstance(result, Unavailable) and reference[0] not in copies.asked:
+                copies.failed[reference[0]] = result
+        elif result is None:
             copies.asked.discard(reference[0])
         else:
             copies.compared.add(reference)
-            if (found is True or found is False) and reference[1] != CLOCKS:
+            if (result is True or result is False) and reference[1] != CLOCKS:
                 copies.asked.add(reference[0])
-            elif isinstance(found, LocalCopy):
-                copies.collections[reference[0]] = found.shown
-                copies.sets.update({place: one for place, (_, one) in found.apart.items()})
+            elif isinstance(result, LocalCopy):
+                copies.collections[reference[0]] = result.shown
+                copies.sets.update({digest: version_set for digest, (_, version_set) in result.apart.items()})
         self.count()
 
     def count(self) -> None:

@@ -25,15 +25,15 @@ cdef class RouteCache:
     cdef dict _by_bucket
     cdef BucketRoutes _last
 
-    @cython.locals(known=BucketRoutes, partition=int, is_single=bint, is_astray=bint)
+    @cython.locals(cached=BucketRoutes, partition=int, is_single=bint, is_elsewhere=bint)
     cpdef route(self, bucket, key, int need, options, bint is_sent)
-    @cython.locals(known=BucketRoutes)
+    @cython.locals(cached=BucketRoutes)
     cpdef coordinator(self, bucket, key)
     @cython.locals(number=object)
-    cdef _node_of(self, BucketRoutes known, key, int partition, int need)
-    @cython.locals(known=BucketRoutes)
+    cdef _node_of(self, BucketRoutes cached, key, int partition, int need)
+    @cython.locals(cached=BucketRoutes)
     cdef BucketRoutes _routes_of(self, Bucket bucket)
 
 
-@cython.locals(place=bytes, bucket=Bucket)
-cdef int _partition_of(BucketRoutes known, key) except -1
+@cython.locals(key_digest=bytes, bucket=Bucket)
+cdef int _partition_of(BucketRoutes cached, key) except -1

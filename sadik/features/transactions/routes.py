@@ -1,4 +1,7 @@
-"""The node that runs a command in a plain bucket. The choice for each partition is made once for all routes.
+"""Chooses the node that runs a command in an eventually consistent bucket, for ``quorum.py``.
+
+The choice depends on the key's partition and the command's *need* (``interface.py``). It is cached until the
+node's routes or the bucket's properties change.
 
 This module is compiled (``routes.pxd``).
 """
@@ -21,7 +24,7 @@ from sadik.node.quorums.options import RequestOptions
 _BUCKETS_MAX: Final = 256
 """The cache of routes is cleared once it holds this many buckets."""
 _CHANGING: Final = "the coordinator of the key is changing; nothing was done, try again"
-# The compiled module keeps these numbers where no lookup is needed.
+# Local copies of these constants, which the compiled module reads without an attribute lookup.
 _ANY_NODE: Final = interface.ANY_NODE
 _REPLICA: Final = interface.REPLICA
 _LIST_READER: Final = interface.LIST_READER
@@ -30,15 +33,15 @@ _ONE_NODE: Final = interface.ONE_NODE
 
 
 class BucketRoutes:
-    """The routes of one bucket. They hold while the bucket's properties and the node's routes do.
+    """The cached routes of one bucket, valid until its properties or the node's routes change.
 
     Attributes:
-        nodes: By partition and need, the nodes that are chosen so far.
+        nodes: The nodes chosen so far, by ``partition << 3 | need``.
         waits: By partition, whether updates must wait; empty if none must.
-        single_need: The least need for which all nodes choose the same coordinator.
-        is_far: A key's coordinator may be in another site than its nearest replica.
-        is_elsewhere, is_relayed: By partition, whether this node is no primary in a site that serves it, and
-            ``Serving.is_relayed``. Both are empty in a cluster with one site.
+        single_need: The lowest need for which all nodes choose the same coordinator.
+        is_far: A key's coordinator may be in a different site than its nearest replica.
+        is_elsewhere: By partition, whether this node is not a primary in a site that serves the partition.
+        is_relayed: By partition, ``Serving.is_relayed``. Both lists are empty in a cluster with one site.
     """
 
     def __init__(self, bucket: Bucket, routes: Routes) -> None:
@@ -64,7 +67,7 @@ class BucketRoutes:
 
 
 class RouteCache:
-    """Remembers the choices of ``Routing``."""
+    """Caches the choices of ``Routing``."""
 
     def __init__(self, batches: Batches, routing: Routing) -> None:
         self._batches = batches
@@ -78,70 +81,72 @@ class RouteCache:
         """The node that runs a command on a key (``Replication.route``), from the cache if possible."""
         if need < _ANY_NODE or (need == _ANY_NODE and not self._batches.has_sites):
             return None
-        known, is_astray = self._routes_of(bucket), False
-        if known.is_elsewhere:
-            partition = _partition_of(known, key)
-            is_astray = known.is_elsewhere[partition]
+        cached, is_elsewhere = self._routes_of(bucket), False
+        if cached.is_elsewhere:
+            partition = _partition_of(cached, key)
+            is_elsewhere = cached.is_elsewhere[partition]
             if (
-                is_astray
+                is_elsewhere
                 and need >= _REPLICA
                 and self._batches.quorums.standing_in
-                and not known.properties.home
+                and not cached.properties.home
             ):
-                # The other site takes the command for one of its own clients.
-                self._batches.quorums.note_write(known.name)
-            if known.is_relayed[partition]:
-                need = max(need, known.single_need)
-            elif is_astray and not known.is_far:
+                # Note the write here, because the other site treats the command as one from its own clients.
+                self._batches.quorums.note_write(cached.name)
+            if cached.is_relayed[partition]:
+                need = max(need, cached.single_need)
+            elif is_elsewhere and not cached.is_far:
                 need = max(need, _REPLICA)
-        is_single = need >= known.single_need
-        # A command is forwarded again only to the site that serves it, or if it is an update. It goes to an
-        # earlier site or primary, or by a later view, so it never runs in a circle.
-        if known.is_alone or need == _ANY_NODE or (is_sent and not (is_single or is_astray)):
+        is_single = need >= cached.single_need
+        # A forwarded command is forwarded again only to the site that serves it, or if it is an update. Each
+        # hop goes to an earlier site or primary, or follows a newer view, so there are no forwarding loops.
+        if cached.is_alone or need == _ANY_NODE or (is_sent and not (is_single or is_elsewhere)):
             return None
-        if need == _LIST_READER and (known.is_far or (options.r or known.r) == 1):
-            # These readers want no hop to another node, which may be far away.
+        if need == _LIST_READER and (cached.is_far or (options.r or cached.r) == 1):
+            # These reads avoid the hop to the coordinator, which may be in a remote site.
             need = _REPLICA
-        partition = _partition_of(known, key)
-        node = self._node_of(known, key, partition, need)
-        if is_single and known.waits and known.waits[partition]:
-            relay = int(known.routes.updaters(bucket).relays[partition])
+        partition = _partition_of(cached, key)
+        node = self._node_of(cached, key, partition, need)
+        if is_single and cached.waits and cached.waits[partition]:
+            relay = int(cached.routes.updaters(bucket).relays[partition])
             if is_sent or relay == NOBODY:
                 raise Misrouted(_CHANGING)
-            return known.routes.view.nodes[relay]
-        if is_sent and node is not None and node in known.routes.disagreeing:
+            return cached.routes.view.nodes[relay]
+        if is_sent and node is not None and node in cached.routes.disagreeing:
             raise Misrouted(_CHANGING)
         return node
 
     def coordinator(self, bucket: Bucket, key: bytes) -> NodeId | None:
         """The coordinator of a key, even if its updates must wait."""
-        known = self._routes_of(bucket)
-        return None if known.is_alone else self._node_of(known, key, _partition_of(known, key), _COORDINATOR)
+        cached = self._routes_of(bucket)
+        return (
+            None if cached.is_alone else self._node_of(cached, key, _partition_of(cached, key), _COORDINATOR)
+        )
 
-    def _node_of(self, known: BucketRoutes, key: bytes, partition: int, need: int) -> NodeId | None:
+    def _node_of(self, cached: BucketRoutes, key: bytes, partition: int, need: int) -> NodeId | None:
         number = partition << 3 | need
-        if number in known.nodes:
-            return known.nodes[number]
+        if number in cached.nodes:
+            return cached.nodes[number]
         if need == _REPLICA:
-            node = self._routing.holder(known.name, key)
+            node = self._routing.holder(cached.name, key)
         else:
-            node = self._routing.route(known.name, key, single=need == _ONE_NODE)
-        known.nodes[number] = node
+            node = self._routing.route(cached.name, key, single=need == _ONE_NODE)
+        cached.nodes[number] = node
         return node
 
     def _routes_of(self, bucket: Bucket) -> BucketRoutes:
-        known, routes = self._last, self._batches.routes
-        if known is None or known.bucket is not bucket:
-            known = self._by_bucket.get(bucket.name)
-        if known is None or known.routes is not routes or known.properties is not bucket.properties:
+        cached, routes = self._last, self._batches.routes
+        if cached is None or cached.bucket is not bucket:
+            cached = self._by_bucket.get(bucket.name)
+        if cached is None or cached.routes is not routes or cached.properties is not bucket.properties:
             if len(self._by_bucket) >= _BUCKETS_MAX:
                 self._by_bucket.clear()
-            known = self._by_bucket[bucket.name] = BucketRoutes(bucket, routes)
-        self._last = known
-        return known
+            cached = self._by_bucket[bucket.name] = BucketRoutes(bucket, routes)
+        self._last = cached
+        return cached
 
 
-def _partition_of(known: BucketRoutes, key: bytes) -> int:
-    bucket = known.bucket
-    place = digest.name_digest(digest.address_name(known.name, key), bucket.rule, bucket.hasher)
-    return (place[0] << 8 | place[1]) >> known.shift
+def _partition_of(cached: BucketRoutes, key: bytes) -> int:
+    bucket = cached.bucket
+    key_digest = digest.name_digest(digest.address_name(cached.name, key), bucket.rule, bucket.hasher)
+    return (key_digest[0] << 8 | key_digest[1]) >> cached.shift

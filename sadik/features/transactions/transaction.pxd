@@ -45,9 +45,9 @@ cdef class Transaction(RecordOwner):
     cdef Record _element(self, Record owner, int kind, bytes element, bint is_new=*)
     cdef UsedElements _elements_of(self, Record owner)
     @cython.locals(record=Record, readable=bint)
-    cdef Record _load(self, bytes key, bytes name, bytes place, Record owner, int kind, bytes base)
+    cdef Record _load(self, bytes key, bytes name, bytes record_digest, Record owner, int kind, bytes base)
     cdef _note_unconfirmed(self, Record record)
-    cdef _check_failed(self, place)
+    cdef _check_failed(self, target)
     @cython.locals(elements=UsedElements)
     cpdef before_change(self, Record record, bint ends_key)
     @cython.locals(elements=UsedElements)
@@ -57,7 +57,9 @@ cdef class Transaction(RecordOwner):
     @cython.locals(collection=CollectionIndex, first_kind=int, bottom=uint64_t, is_compared=bint, is_whole=bint)
     cdef CollectionIndex _unmodified(self, Record owner, UsedElements elements, int kind)
     @cython.locals(cached=CacheEntry)
-    cdef CollectionIndex _own_collection(self, Record owner, int kind, uint64_t floor, CollectionIndex copy)
+    cdef CollectionIndex _own_collection(
+        self, Record owner, int kind, uint64_t cleared_at, CollectionIndex copy
+    )
     cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
     cpdef overwrite(self)
     @cython.locals(elements=UsedElements)
@@ -76,11 +78,11 @@ cdef class Transaction(RecordOwner):
     cpdef Py_ssize_t begin_step(self) except -1
     @cython.locals(record=Record, at=Py_ssize_t, stored=bytes)
     cpdef check_changes(self, Py_ssize_t mark)
-    @cython.locals(record=Record, at=Py_ssize_t, found=dict)
+    @cython.locals(record=Record, at=Py_ssize_t, keys=dict)
     cpdef dict keys_written(self, Py_ssize_t first, Py_ssize_t stop)
     @cython.locals(record=Record, collection=CollectionIndex)
     cpdef close(self)
-    @cython.locals(record=Record, at=Py_ssize_t, found=list, store=BatchStore)
+    @cython.locals(record=Record, at=Py_ssize_t, current_sets=list, store=BatchStore)
     cpdef is_valid(self)
     @cython.locals(record=Record)
     cpdef list changes(self)

@@ -1,13 +1,20 @@
-"""A transaction: this node's replica of one bucket, as some commands see it and change it.
+"""Optimistic transactions over this node's replica of one bucket. All command handlers run in one.
 
-Commands get records and whole collections from the transaction. The transaction notes what they have read,
-and buffers what they have written. It never waits, and it leaves no trace in the node before its commit.
+Handlers get records and whole collections from the transaction, which tracks their reads and buffers their
+writes. It never waits, and has no effect on the node before its commit. One attempt to execute some commands
+is a *run*. ``commands/loop.py`` takes it through these stages:
 
-Data that other replicas must confirm is only noted (``unasked``, ``uncompared``). The bucket's replication
-fetches it into ``RemoteCopies``. If that brings news, the commands run again on a new transaction.
+1. Execute. Data that other replicas must confirm is only listed, in ``unasked`` and ``uncompared``.
+2. ``close``. A cached collection is shared with the whole node. The transaction applies its changes to it in
+   place when a command reads it, and ``close`` reverts them.
+3. Ask. The bucket's ``Replication`` fetches the listed data into ``RemoteCopies``. If that brings newer data,
+   the commands run again in a new transaction.
+4. Validate and commit. If nothing that the run read has changed (``is_valid``), its ``changes`` are stored.
 
-A collection in memory is shared with the whole node. The transaction changes it in place when a command looks
-at it, and ``close`` takes these changes out again.
+In this file ``owner`` is the record of a collection's key, as opposed to the records of its elements.
+Deleting or overwriting the key *ends* the collection: it raises the key's ``bottom``, which hides all
+elements up to that timestamp. A *backdated* write gets a timestamp before the present, so that it loses to a
+concurrent blind write that it has not seen.
 
 This module is compiled (``transaction.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
@@ -40,7 +47,7 @@ from sadik.node.data.store import Store
 from sadik.storage.engine import NAME_BYTES_MAX
 
 _SEARCHED_MAX: Final = 256
-"""A search for one live element gives up after this many others, and reads the whole collection."""
+"""A search for one live element gives up after this many candidates, and loads the whole collection."""
 _REMOVED_SINGLY_MAX: Final = 65_536
 _COMPARED_MAX: Final = 1024
 """A larger collection is not compared before its delete, because the other replicas would have to load it."""
@@ -57,33 +64,34 @@ _LONG_NAME: Final = (
 class Transaction(RecordOwner):
     """The reads and buffered writes of one run of some commands.
 
-    A *step* is a command of a client, with all commands inside of it.
+    A *step* is one client command, including the commands nested in it, as in EXEC or a script.
 
     Args:
         asks: Other replicas must confirm what the commands read.
-        prepare: Called with each new record. It may give the record another set, or another source of dots.
+        prepare: Called with each newly opened record. It may replace its version set or its source of dots.
         set_bytes_max, siblings_max: The limits of one version set.
 
     Attributes:
-        now_ms: The time at which the run sees keys expire.
-        default_expiry_ms: The expiry of a value without a time to live of its own; -1 for none.
-        unasked, uncompared: The records and collections that other nodes must be asked for.
-        used: The record of a key, for each use of the key.
-        log: The record of each change, in their order.
+        now_ms: The wall-clock time against which the run checks expiry.
+        default_expiry_ms: The expiry of a value that has no TTL of its own; -1 for none.
+        unasked, uncompared: The records and the collections that must still be read from other nodes.
+        used: The record of a key, once for each use of the key.
+        log: The record of each change, in order. A *mark* is an index into this list.
         size: The bytes that commands have read and written.
-        is_blind: The present command does not depend on what it reads.
-        has_read: An earlier command of the present step has read, or the step has watched keys.
-        is_dependent: The present command's writes may depend on what the step has read.
-        is_fragile: Any write to this node's data makes the run invalid.
-        blanks: How often a record or collection was unconfirmed, and this node had nothing of it.
-        on_key: Called with each key before its use. It may raise to refuse the key.
-        loaded: By digest, collections that were loaded for the present command. They may have left memory.
+        is_blind: The current command does not depend on what it reads.
+        has_read: An earlier command of the current step has read, or the step has watched keys.
+        is_dependent: The current command's writes may depend on what the step has read.
+        is_fragile: Any write to this node's data invalidates the run.
+        blanks: How many unconfirmed records and collections had no local data at all.
+        on_key: Called with each key before its use. It may raise to reject the key.
+        loaded: By digest, collections that were loaded for the current command. The cache may have evicted
+            them.
         is_one_group: All keys of the bucket can change in one commit.
-        changes_guards: The commit takes or releases guards.
-        is_guessed: A script has got a made-up reply, so the run only finds out what the next run needs.
+        changes_guards: The commit takes or releases guards of WATCH.
+        is_guessed: A script was given a made-up reply, so this run only discovers what the next run needs.
         on_progress: Called between the parts of a long command in a script or an EXEC. It may raise.
-        draws: The random numbers that the present step has drawn.
-        hits, misses: The keys that reads have found, and have not found.
+        draws: How many random numbers the current step has drawn.
+        hits, misses: How many keys reads have found, and have not found.
     """
 
     def __init__(
@@ -137,14 +145,14 @@ class Transaction(RecordOwner):
         self._stamp = self._stamp_limit = self._step_stamp = self._earliest = 0
         self._name, self._rule, self._hasher = self.bucket.name, self.bucket.rule, self.bucket.hasher
         self._is_stored = self.bucket.stored
-        # The changes to the node's own collections.
+        # The changes that were applied to shared cached collections, which ``close`` reverts.
         self._shown: dict[Record, kernel.CollectionIndex] = {}
         self._guarded: dict[bytes, bool] = {}
 
     # Records.
 
     def read_ahead(self, keys: list[bytes]) -> None:
-        """Read the keys that the next commands will open, in their order. This only saves time."""
+        """Prefetch the keys that the next commands will open, in order. This is only an optimization."""
         self._ahead = KeysAhead(self._store.engine, self.bucket, keys)
         self._store.check_losses()
         self.index.prefetch(self._ahead.digests)
@@ -156,11 +164,11 @@ class Transaction(RecordOwner):
         record = self._keys.get(key)
         if record is None:
             if self._ahead is not None and self._store.ticket_last is self._ticket and self._ahead.find(key):
-                name, place, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
+                name, key_digest, base = self._ahead.name(), self._ahead.digest(), self._ahead.stored()
             else:
                 name, base = digest.address_name(self._name, key), None
-                place = digest.name_digest(name, self._rule, self._hasher)
-            record = self._load(key, name, place, None, 0, base)
+                key_digest = digest.name_digest(name, self._rule, self._hasher)
+            record = self._load(key, name, key_digest, None, 0, base)
             self._keys[key] = record
         if not record.is_current and not self.is_blind:
             self._note_unconfirmed(record)
@@ -174,14 +182,15 @@ class Transaction(RecordOwner):
         if not (record.is_current or elements.is_compared or elements.is_ended):
             self._note_unconfirmed(record)
         elif not (record.is_current or record.readable or elements.is_ended):
-            # Only other replicas know what a write must cover, and ``close`` could not put the element back.
+            # The local record is unreadable. Only other replicas know which versions a write must supersede,
+            # and ``close`` could not restore the element in the shared collection.
             self._note_unconfirmed(record)
             if elements.shown is not None and elements.is_shared:
                 elements.shown, elements.is_shared = elements.shown.above(0), False
         return record
 
     def new_element(self, owner: Record, kind: int, name: bytes) -> Record:
-        """The record of an element whose name was never used, so nobody is asked for it."""
+        """Return the record of an element whose name was never used, so that no replica is asked for it."""
         record = self._element(owner, kind, name, True)
         record.is_current = True
         return record
@@ -192,8 +201,8 @@ class Transaction(RecordOwner):
         if record is None:
             if len(name) > _NAME_BYTES_MAX:
                 raise LimitReached(_LONG_NAME)
-            place = digest.element_digest(name, owner.digest, self._hasher)
-            record = self._load(owner.key, name, place, owner, kind, b"" if is_new else None)
+            element_digest = digest.element_digest(name, owner.digest, self._hasher)
+            record = self._load(owner.key, name, element_digest, owner, kind, b"" if is_new else None)
             self._elements[name] = record
             self._elements_of(owner).add(record)
         return record
@@ -205,27 +214,35 @@ class Transaction(RecordOwner):
         return elements
 
     def _load(
-        self, key: bytes, name: bytes, place: bytes, owner: Record | None, kind: int, base: bytes | None
+        self,
+        key: bytes,
+        name: bytes,
+        record_digest: bytes,
+        owner: Record | None,
+        kind: int,
+        base: bytes | None,
     ) -> Record:
         """Open a record. ``base`` is its version set in the engine, if that is known."""
         readable = True
         if base is None:
             try:
-                base = self._get(place) or b""
+                base = self._get(record_digest) or b""
             except CorruptRecord:
                 base, readable = b"", False
                 self.store.check_losses()
         stored = base
-        # The node draws a new actor when it meets a record that cannot be read.
+        # The node switches to a new actor id when it meets an unreadable record.
         self.actor = self._store.actor
-        if self.copies.sets and place in self.copies.sets:
-            # If the record cannot be read here, the answer of the other replicas counts, even an empty one.
-            stored, readable = versions.merge(base, self.copies.sets[place]), True
+        if self.copies.sets and record_digest in self.copies.sets:
+            # If the local record is unreadable, the other replicas' response counts, even an empty one.
+            stored, readable = versions.merge(base, self.copies.sets[record_digest]), True
         if self._keeps_newest:
             stored = versions.keep_newest(stored)
-        record = Record(self._name, key, name, place, stored, base, readable, self._floor, self.now_ms, self)
+        record = Record(
+            self._name, key, name, record_digest, stored, base, readable, self._floor, self.now_ms, self
+        )
         record.owner, record.element_kind, record.journal = owner, kind, self
-        record.is_current = not self.asks or place in self.copies.asked
+        record.is_current = not self.asks or record_digest in self.copies.asked
         self._records.append(record)
         self.size += len(stored)
         if self._prepare is not None:
@@ -241,13 +258,13 @@ class Transaction(RecordOwner):
         self.unasked.append(record)
         self.blanks += not record.stored
 
-    def _check_failed(self, place: bytes | CollectionRef) -> None:
-        failure = self.copies.failed.get(place, self.copies.late) if self.copies.failed else self.copies.late
+    def _check_failed(self, target: bytes | CollectionRef) -> None:
+        failure = self.copies.failed.get(target, self.copies.late) if self.copies.failed else self.copies.late
         if failure is not None:
             raise Unread(failure)
 
     def stamp_above(self, stamp: int) -> int:
-        """A new stamp of this node (``DotSource``). Only the first stamp of a run reads the clock."""
+        """Issue a new timestamp above ``stamp`` (``DotSource``). A run reads the clock for its first one."""
         if self._stamp < self._stamp_limit and stamp < self._stamp_limit:
             self._stamp = max(self._stamp, stamp) + 1
         else:
@@ -260,14 +277,15 @@ class Transaction(RecordOwner):
         return self._stamp
 
     def overwrite(self) -> None:
-        """Note that the present command writes the same whatever it reads, as HSET does."""
+        """Note that the current command writes the same data whatever it reads, as HSET does."""
         self.is_dependent = self.has_read
 
     def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
-        """Backdate a write that depends on a read, and give the other writes of a step one stamp.
+        """Choose a write's timestamp: backdated if it depends on a read, or else shared by its step.
 
-        So a SET or HSET wins over an update that has missed it, and of two concurrent steps one wins as a
-        whole. A write that ends elements keeps its new stamp, because it must be above all of them.
+        A SET or HSET therefore wins over an update that has missed it, and of two concurrent steps one wins
+        as a whole. A write that ends elements keeps its ``fresh`` timestamp, because it must be above all of
+        them.
         """
         if not (self.asks and record.readable):
             return fresh
@@ -294,20 +312,20 @@ class Transaction(RecordOwner):
             return stamp if stamp > self._store.backdating.fence else self.fenced(record, known, stamp, fresh)
         if self._step_stamp < known or (self._step_stamp == known and not may_repeat):
             if fresh > self._stamp_limit:
-                # A key that is ahead of the clock must not pull other keys along.
+                # A key whose timestamp is ahead of the clock must not drag the step's other keys along.
                 return fresh
             self._step_stamp = fresh
         return self._step_stamp
 
     def update_earliest(self) -> int:
-        """The least stamp of this transaction's backdated writes (``RecordOwner``)."""
+        """Return the lowest timestamp for this transaction's backdated writes (``RecordOwner``)."""
         if not self._earliest:
             self._earliest = self._store.backdating.earliest(self.now_ms, self.horizon, self.bucket.evicts)
             self._earliest = max(self._earliest, self._store.backdating.floor)
         return self._earliest
 
     def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
-        """Raise a backdated stamp above the failed updates of earlier coordinators (``RecordOwner``)."""
+        """Raise a backdated timestamp above the failed updates of earlier coordinators (``RecordOwner``)."""
         backdating = self._store.backdating
         if not self.asks or stamp > backdating.fence:
             return stamp
@@ -315,7 +333,10 @@ class Transaction(RecordOwner):
         return max(stamp, min(least, fresh))
 
     def series_earliest(self, record: Record, fresh: int) -> int:
-        """Backdate increments and TTLs of strings and fields, which blind writes race (``RecordOwner``)."""
+        """Return how far increments and TTLs of strings and fields may be backdated (``RecordOwner``).
+
+        These are the updates that race with blind writes. 0 means no backdating.
+        """
         if not self.asks or record.is_foreign or record.element_kind > _HASH:
             return 0
         return self._store.backdating.series_earliest(fresh, self.bucket.evicts)
@@ -329,7 +350,7 @@ class Transaction(RecordOwner):
             if elements.shown is not None:
                 elements.note_change(record)
         elif ends_key and record.readable and _kind_of(record):
-            # The stamp of this write must be above all elements that are stored before the commit.
+            # This write's timestamp must be above all elements that are stored before the commit.
             self.is_fragile = True
             elements = self._elements_of(record)
             elements.shown, elements.is_ended = None, True
@@ -341,14 +362,14 @@ class Transaction(RecordOwner):
     # Whole collections.
 
     def members(self, owner: Record, kind: int) -> kernel.CollectionIndex | None:
-        """The collection of a key with the transaction's changes; None if the key has no elements.
+        """Return a key's collection with the transaction's changes; None if the key has no elements.
 
-        A change shows in the result once this is called again.
+        Later changes appear in the result only after another call.
 
         Raises:
-            WrongType: The key holds something else.
+            WrongType: The key holds another type.
             LimitReached: The collection takes too much memory.
-            Unread, Unloaded: The command cannot go on.
+            Unread, Unloaded: The command cannot continue.
         """
         if _kind_of(owner) != kind:
             if owner._exists():
@@ -359,6 +380,7 @@ class Transaction(RecordOwner):
         return collection if len(collection) else None
 
     def _show(self, owner: Record) -> kernel.CollectionIndex:
+        """Return a key's collection, after applying the transaction's element changes to it."""
         elements, kind = self._elements_of(owner), _kind_of(owner)
         collection = elements.shown
         if collection is None or collection.kind != kind:
@@ -373,7 +395,7 @@ class Transaction(RecordOwner):
                     elements.note_change(record)
             elements.shown = collection
         if owner.changed and collection.floor < owner.bottom:
-            # The transaction has ended elements by a stamp. Other clients must not see that yet.
+            # The transaction has ended elements. Use a private copy, as other clients must not see that yet.
             collection = elements.shown = collection.above(owner.bottom)
             elements.is_shared = False
         if elements.unshown:
@@ -410,23 +432,23 @@ class Transaction(RecordOwner):
         return collection
 
     def _own_collection(
-        self, owner: Record, kind: int, floor: int, copy: kernel.CollectionIndex | None
+        self, owner: Record, kind: int, cleared_at: int, copy: kernel.CollectionIndex | None
     ) -> kernel.CollectionIndex:
-        cached = self.index.find(owner.name, owner.digest, kind, floor)
-        # A clock that was set back brings expired fields back, so the hash is read again.
+        cached = self.index.find(owner.name, owner.digest, kind, cleared_at)
+        # If the clock was set back, expired fields become live again, so the hash must be reloaded.
         if cached is not None and cached.collection.expired_at_ms <= owner.now_ms:
             return cached.collection
         if copy is None and self.loaded is not None:
             copy = self.loaded.get(owner.digest)
-        if copy is not None and copy.kind == kind and copy.floor == floor and not copy.is_outdated:
+        if copy is not None and copy.kind == kind and copy.floor == cleared_at and not copy.is_outdated:
             return copy
-        collection = self.index.read_small(owner.name, owner.digest, kind, floor)
+        collection = self.index.read_small(owner.name, owner.digest, kind, cleared_at)
         if collection is None:
-            raise Unloaded(HashedKey(self.bucket, owner.key, owner.name, owner.digest), kind, floor)
+            raise Unloaded(HashedKey(self.bucket, owner.key, owner.name, owner.digest), kind, cleared_at)
         return collection
 
     def has_elements(self, owner: Record) -> bool:
-        """Whether a collection has a live element. One is proof enough, so the rest need not be loaded."""
+        """Whether a collection has a live element. One is enough, so the rest need not be loaded."""
         elements = self._elements_of(owner)
         if elements.shown is not None or elements.is_ended:
             return len(self._show(owner)) > 0
@@ -443,7 +465,7 @@ class Transaction(RecordOwner):
         try:
             return len(self._show(owner)) > 0
         except LimitReached:
-            # Only live elements take memory.
+            # Only live elements take memory, so a collection that is too large has some.
             return True
 
     def is_found(self, owner: Record) -> bool:
@@ -468,7 +490,7 @@ class Transaction(RecordOwner):
                 if record.exists:
                     if not (record.is_current or self.is_blind):
                         if self.copies.asks > 1:
-                            # Other replicas may have removed many elements, and each would cost a question.
+                            # Other replicas may have removed many elements, and each would cost a round trip.
                             return False
                         self._note_unconfirmed(record)
                     elements.witness = record
@@ -478,8 +500,8 @@ class Transaction(RecordOwner):
     def delete(self, owner: Record) -> None:
         """Delete a key.
 
-        The stamp of a delete also ends elements that another node is writing now. A step that has read the
-        whole collection has not seen these, so it removes the elements that it has read one by one.
+        A key's tombstone also hides elements that another node is writing concurrently. A step that has read
+        the whole collection has not seen those, so it instead removes the elements that it read, one by one.
         """
         elements = owner.collection
         if self.asks and elements is not None and elements.read_in == self._step and owner.kind:
@@ -493,10 +515,10 @@ class Transaction(RecordOwner):
         owner.delete()
 
     def learn_stamps(self, owner: Record) -> None:
-        """Ask the other replicas of a collection for their stamps, before a write that ends it by a stamp.
+        """Have the replicas' timestamps fetched before a write that ends a collection.
 
-        A fast clock may have stamped an element that this node lacks. The write is then stamped above it. A
-        small collection is compared, which mostly needs no further message.
+        A node with a fast clock may have written an element that this node lacks, and the write's timestamp
+        must be above it. A small collection is compared instead, which usually needs no extra message.
         """
         if self.asks and not owner.is_foreign and _kind_of(owner):
             cached = self.index.get(owner.digest)
@@ -511,7 +533,7 @@ class Transaction(RecordOwner):
                 self.uncompared[reference] = owner
 
     def has_hidden(self, owner: Record, kind: int) -> bool:
-        """Whether this node stores elements of a key that its present kind hides (``RecordOwner``)."""
+        """Whether this node stores elements of a key that its current kind hides (``RecordOwner``)."""
         stored = search_elements(self.store.engine, self.bucket, owner, self.store.clock.wall_ms(), kind)
         return any(name is not None for name in stored)
 
@@ -524,7 +546,7 @@ class Transaction(RecordOwner):
         return self._guarded.get(owner.digest, elements.was_guarded)
 
     def set_guard(self, owner: Record, is_taken: bool) -> None:
-        """Take or release a key's guard at the commit. Taking raises ``Misrouted`` on a node that stops."""
+        """Take or release a key's guard at the commit. Taking raises ``Misrouted`` during shutdown."""
         if is_taken and self._local.guards.check_new is not None:
             self._local.guards.check_new(owner.bucket, owner.key)
         self.changes_guards, self._guarded[owner.digest] = True, is_taken
@@ -552,7 +574,7 @@ class Transaction(RecordOwner):
                 check_version_set(stored, self._set_bytes_max, self._siblings_max)
 
     def refusal_of(self, mark: int) -> SadikError | None:
-        """The error of an earlier commit that the changes since a mark would meet again."""
+        """Return the error of an earlier rejected commit that the changes since a mark would hit again."""
         for owner in self.keys_written(mark, len(self.log)) if self.copies.refused else ():
             if owner.digest in self.copies.refused:
                 return self.copies.refused[owner.digest]
@@ -560,14 +582,14 @@ class Transaction(RecordOwner):
 
     def keys_written(self, first: int, stop: int) -> dict[Record, None]:
         """The keys that the changes between two marks belong to."""
-        found: dict[Record, None] = {}
+        keys: dict[Record, None] = {}
         for at in range(first, stop):
             record = self.log[at]
-            found[record if record.owner is None else record.owner] = None
-        return found
+            keys[record if record.owner is None else record.owner] = None
+        return keys
 
     def undo(self, mark: int, only: Collection[Record] | None = None) -> None:
-        """Take back the changes since a mark. With ``only``, other keys keep their changes."""
+        """Roll back the changes since a mark. With ``only``, other keys keep their changes."""
         undone, remaining = list(zip(self.log[mark:], self._earlier[mark:], strict=True)), []
         del self.log[mark:], self._earlier[mark:]
         for record, earlier in reversed(undone):
@@ -584,9 +606,9 @@ class Transaction(RecordOwner):
                 if elements.is_ended:
                     first = typed.look(record.first, record.floor, record.now_ms)
                     elements.is_ended = record.readable and record.view.bottom > first.bottom
-                for one in elements.records:
-                    if one in self._shown:
-                        elements.note_change(one)
+                for element in elements.records:
+                    if element in self._shown:
+                        elements.note_change(element)
         for record, earlier in reversed(remaining):
             self.log.append(record)
             self._earlier.append(earlier)
@@ -600,12 +622,12 @@ class Transaction(RecordOwner):
             if earlier is not None and len(earlier) > _SMALL_BYTES:
                 self._earlier[at] = first
 
-    # The end.
+    # Validation and commit.
 
     def close(self) -> None:
-        """End the run, and take its changes out of the node's cached collections."""
+        """End the execution, and revert its changes to the node's cached collections."""
         self._ahead = None
-        # Backwards, a set has its old order again after two runs. So SPOP soon repeats a choice.
+        # Reverting in reverse order gives a set its old order after two runs, so SPOP soon repeats a choice.
         while self._shown:
             record, collection = self._shown.popitem()
             collection.put(record.digest, record.name, record.first)
@@ -619,7 +641,7 @@ class Transaction(RecordOwner):
         """Whether all that the run has read is unchanged, so that its writes may be stored."""
         store = self._store
         try:
-            found = store.engine.get_many([record.digest for record in self._records])
+            current_sets = store.engine.get_many([record.digest for record in self._records])
         except CorruptRecord:
             return False
         store.check_losses()
@@ -634,9 +656,10 @@ class Transaction(RecordOwner):
         for at, record in enumerate(self._records):
             if record.collection is not None and not self._is_unchanged(record, record.collection):
                 return False
-            if (found[at] or b"") != record.base:
+            if (current_sets[at] or b"") != record.base:
                 return False
-            # A rerun may use other names, such as new stream ids, and would then ask and rerun without end.
+            # Foreign records are validated through their source of dots. A rerun may use other names, such as
+            # new stream ids, and could then ask and rerun forever.
             if record.is_foreign and not (
                 record.dot_source.actor == self._foreign_actor and record.dot_source.is_unchanged(record)
             ):
@@ -660,19 +683,19 @@ class Transaction(RecordOwner):
         return [record for record in self._records if record.changed] if self.log else []
 
     def on_commit(self) -> None:
-        """Take and release the guards, because the changes are stored. A second call does nothing."""
-        for place, is_taken in self._guarded.items():
-            (self._local.guards.take if is_taken else self._local.guards.release)(place)
+        """Apply the guard changes once the writes are stored. A second call does nothing."""
+        for key_digest, is_taken in self._guarded.items():
+            (self._local.guards.take if is_taken else self._local.guards.release)(key_digest)
         self._guarded.clear()
         is_first, self._is_committed = not self._is_committed, True
         for at in range(len(self.log) if is_first else 0):
-            # A member that was removed and added again looks unchanged in the commit.
+            # A member that was removed and added again looks unchanged in the commit, but must fail WATCH.
             record, earlier = self.log[at], self._earlier[at]
             if earlier is not None and record.owner is not None and versions.is_dead(earlier):
                 self._local.marks.forget(record.digest)
 
     def release(self) -> None:
-        """Drop the records, which refer to each other. Large copies must not wait for the cycle collector."""
+        """Break the records' reference cycles, so that large copies need not wait for the cycle collector."""
         for record in self._records:
             record.journal = record.collection = None
         self._keys, self._elements, self._records, self._guarded = {}, {}, [], {}

@@ -1,8 +1,9 @@
-"""Write-back: an update that finds its work done replicates what it has found.
+"""Write-back: an update that finds nothing to change replicates the records that it has read.
 
-A DEL that returns 0 may have met the tombstone of an unfinished DEL. If read quorums do not intersect, as
-with ``r=local`` and ``w=each``, other readers would still see the value. So the update waits until W replicas
-have the records that it has read. So does WATCH, or its client could read an older value than it has marked.
+A DEL that returns 0 may have read the tombstone of an unfinished DEL. If read quorums do not intersect, as
+with ``r=local`` and ``w=each``, other readers would still see the value. The update therefore waits until W
+replicas have the records that it has read. WATCH does the same, or its client could read a value that is
+older than the one it watches. ``quorum.py`` calls this module when it commits.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from sadik.node.quorums.options import RequestOptions
 
 
 def records_to_write_back(transaction: Transaction) -> list[Record]:
-    """The stored records that a run has read and not changed. Of a changed key, only tombstones matter."""
+    """Return the stored records that a run has read but not changed; of a changed key, only tombstones."""
     written = transaction.keys_written(0, len(transaction.log))
     return [
         record
@@ -45,23 +46,28 @@ def write_back(
     has_written: bool,
     failures: Failures,
 ) -> None:
-    """Send this replica's present sets of some records to the others, after a commit with ``failures``."""
+    """Replicate the current local version sets of some records, after a commit.
 
-    def fail(some: list[Record], error: SadikError) -> None:
+    ``done`` gets the commit's ``failures`` together with those of the write-back.
+    """
+
+    def fail(failed: list[Record], error: SadikError) -> None:
         if has_written:
             text = "too few replicas have confirmed what the command has read; may have been applied"
             error = Unavailable(text, maybe_applied=True)
-        failures.update(by_key(some, error) | failures)
+        failures.update(by_key(failed, error) | failures)
 
     def on_answered(batch: columns.Batch, runs: Sequence[int]) -> None:
         for i, error in batch.errors.items():
-            fail([found[i][0]], error)
+            fail([stored_sets[i][0]], error)
         done(failures)
 
     try:
         sets = store.sets([record.digest for record in records])
-        found = [(record, stored) for record, stored in zip(records, sets, strict=True) if stored]
-        batch = columns.Batch.of_sets([(record.digest, record.name, stored) for record, stored in found])
+        stored_sets = [(record, stored) for record, stored in zip(records, sets, strict=True) if stored]
+        batch = columns.Batch.of_sets(
+            [(record.digest, record.name, stored) for record, stored in stored_sets]
+        )
         store.lay_out(batch)
     except SadikError as error:
         fail(records, error)
