@@ -1,7 +1,12 @@
-"""Writes cross a slow link once. One replica in the other site gets them, and passes them on.
+"""Cross-site write relaying, by which a write crosses a slow link only once.
 
-Each replica answers the coordinator itself. If a part cannot be passed on, or the relay is lost, the
-coordinator counts no answer and keeps hints.
+The coordinator sends the version sets to one replica in the remote site, the *relay*, in a SPREAD message.
+The relay merges them, and forwards them to the other replicas of its site in PASSED messages. Every replica
+acknowledges directly to the coordinator, as it would for SETS. ``selection.by_relay`` chooses the relays.
+
+If the relay cannot reach a replica, it sends the coordinator a SPREAD reply with that replica's request
+number. In that case, or if the link to the relay breaks, the coordinator counts the replica as failed and
+stores hints for it (``unanswered.py``).
 """
 
 from __future__ import annotations
@@ -26,11 +31,16 @@ from sadik.node.quorums.selection import Relayed
 log = logging.getLogger("sadik.coordinator")
 
 Sets = Callable[[Sequence[tuple[NodeId, Frame]]], None]
-"""Merges the version sets that some nodes have sent, and answers these nodes."""
+"""A callback that merges the version sets in SETS messages, and acknowledges them to their senders."""
 
 
 class RelayedSets(Packed, array_like=True, frozen=True):
-    """The sets that a relay passes on to one node, as int32 indices into its packet, with a request id."""
+    """The part of a SPREAD message that the relay forwards to one replica.
+
+    Attributes:
+        request: The coordinator's request number, which the replica uses in its acknowledgement.
+        places: The positions of the replica's version sets in the packet, as packed int32.
+    """
 
     node: str
     request: Unsigned
@@ -45,7 +55,7 @@ class RelayRequest(Packed, array_like=True, frozen=True):
 
 
 class Passed(Packed, array_like=True, frozen=True):
-    """PASSED: version sets that a relay passes on for the coordinator ``origin``."""
+    """PASSED: version sets that a relay forwards on behalf of the coordinator ``origin``."""
 
     origin: str
     packet: bytes
@@ -60,39 +70,50 @@ def pass_on(
     asked: dict[int, ReplicaRequest],
     peers: Peers,
 ) -> tuple[bytes, list[int]]:
-    """The payload for a node that passes a part of its packet on to others, and their requests."""
-    passing: list[RelayedSets] = []
-    for (what, number, _, sets, index), places in others:
+    """Build a SPREAD message for the relay ``node``, and register a request for each replica behind it.
+
+    Args:
+        packet: The encoded version sets for the relay itself, which include those of ``others``.
+        asked: The coordinator's outstanding requests, to which this adds.
+    Returns:
+        The payload, and the numbers of the new requests.
+    """
+    relayed: list[RelayedSets] = []
+    for (share_kind, number, _, sets, index), positions in others:
         request = peers.next_request()
         flight.open += 1
         asked[request] = ReplicaRequest(
-            flight, what, nodes[number], None, sets, index, flight.started_ns, node
+            flight, share_kind, nodes[number], None, sets, index, flight.started_ns, node
         )
-        passing.append(RelayedSets(nodes[number], request, places))
-    return encode(RelayRequest(packet, tuple(passing))), [one.request for one in passing]
+        relayed.append(RelayedSets(nodes[number], request, positions))
+    return encode(RelayRequest(packet, tuple(relayed))), [sets_for_node.request for sets_for_node in relayed]
 
 
 class Relays:
     """Relays version sets to the other replicas of this site, and receives relayed ones.
 
     Args:
-        take: Merges sets that came by way of another node, as if their coordinator had sent them.
+        merge_sets: Merges relayed version sets as if their coordinator had sent them directly.
     """
 
-    def __init__(self, peers: Peers, take: Sets, view: Callable[[], View]) -> None:
+    def __init__(self, peers: Peers, merge_sets: Sets, view: Callable[[], View]) -> None:
         self._view = view
         self._peers = peers
-        self._take = take
+        self._take = merge_sets
         peers.on_batch(Kind.SPREAD, self._on_spread)
         peers.on_batch(Kind.PASSED, self._on_passed)
 
     def share_hints(
         self, senders: Sequence[NodeId], batch: columns.Batch, stops: Sequence[int], reasons: Sequence[int]
     ) -> None:
-        """Pass the hints that another site has just delivered on to the other replicas in this site.
+        """Forward hints that another site has just delivered to the other replicas in this site.
+
+        Only version sets that were new to this node are forwarded.
 
         Args:
-            batch: All sets that were merged here. Each of ``stops`` ends the sets of one sender.
+            senders, reasons: The sender of each message, and its reason for sending (``data/items.py``).
+            batch: The version sets of all messages, after their merge.
+            stops: The exclusive end index of each message in ``batch``.
         """
         view = self._view()
         sites = dict(zip(view.nodes, view.sites, strict=True))
@@ -112,38 +133,41 @@ class Relays:
                 first, stop, bucket = span.first, span.stop, span.bucket
                 replicas = view.targets(bucket.properties.n, bucket.name).primaries[partitions[first:stop]]
                 wanted[first:stop] = (replicas == number).any(axis=1)
-            chosen = np.flatnonzero(wanted & is_new).astype(np.int32)
-            if len(chosen):
-                # The packet may be lost with its link. The sender still keeps its own hints for that replica.
-                packet = packets.pass_sets(batch, chosen.tobytes(), READ_REPAIR)
+            indices = np.flatnonzero(wanted & is_new).astype(np.int32)
+            if len(indices):
+                # No reply is awaited. If this is lost, the sender still has its own hints for that replica.
+                packet = packets.pass_sets(batch, indices.tobytes(), READ_REPAIR)
                 self._peers.send(node, Kind.SETS, self._peers.next_request(), (packet,), BULK)
 
     def _on_spread(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
-        own: list[tuple[NodeId, Frame]] = []
+        local_sets: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
-                spread = decoded(frame.payload, RelayRequest)
-                batch, _, _, _ = packets.decode_sets([spread.packet])
-                others = [(one, packets.pass_sets(batch, one.places, WRITE)) for one in spread.others]
+                relay_request = decoded(frame.payload, RelayRequest)
+                batch, _, _, _ = packets.decode_sets([relay_request.packet])
+                others = [
+                    (target, packets.pass_sets(batch, target.places, WRITE))
+                    for target in relay_request.others
+                ]
             except (ProtocolError, ValueError) as error:
                 log.warning("node %s sent malformed sets for this site: %s", node, error)
                 continue
-            own.append((node, Frame(Kind.SETS, frame.request, spread.packet)))
-            for one, packet in others:
+            local_sets.append((node, Frame(Kind.SETS, frame.request, relay_request.packet)))
+            for target, packet in others:
                 payload = encode(Passed(node, packet))
-                if not self._peers.send(NodeId(one.node), Kind.PASSED, one.request, (payload,)):
-                    self._peers.send(node, Kind.SPREAD | REPLY, one.request, (b"",))
-        if own:
-            self._take(own)
+                if not self._peers.send(NodeId(target.node), Kind.PASSED, target.request, (payload,)):
+                    self._peers.send(node, Kind.SPREAD | REPLY, target.request, (b"",))
+        if local_sets:
+            self._take(local_sets)
 
     def _on_passed(self, messages: Sequence[tuple[NodeId, Frame]]) -> None:
-        found: list[tuple[NodeId, Frame]] = []
+        unwrapped: list[tuple[NodeId, Frame]] = []
         for node, frame in messages:
             try:
                 passed = decoded(frame.payload, Passed)
             except ProtocolError as error:
                 log.warning("node %s passed on malformed sets: %s", node, error)
                 continue
-            found.append((NodeId(passed.origin), Frame(Kind.SETS, frame.request, passed.packet)))
-        if found:
-            self._take(found)
+            unwrapped.append((NodeId(passed.origin), Frame(Kind.SETS, frame.request, passed.packet)))
+        if unwrapped:
+            self._take(unwrapped)

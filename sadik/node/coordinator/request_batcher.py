@@ -1,9 +1,14 @@
-"""Turns the gets and puts of an embedding program into batches, as the Redis server does for its clients.
+"""Batches the gets and puts of an embedding program, as the Redis server does for its clients.
 
-The requests of one turn share a batch if they have the same bucket and options. A batch may leave a request
-undone, for example while its coordinator is silent. A server then runs a command handler. The core has none,
-so it coordinates such a get itself, and submits such a put again until its deadline. A request for a cold
-record is submitted again once that is fetched.
+``coordinator.py`` adds the requests. Those of one turn share a batch if they have the same bucket and
+options.
+
+The fast path may return a request unexecuted (status AGAIN), for example while its coordinator is
+unresponsive. A server would then run a command handler, but the core has none. Instead:
+
+- A get is coordinated on this node, with a quorum read.
+- A put is resubmitted until its deadline.
+- A request for a cold record is resubmitted once the record is in the page cache.
 """
 
 from __future__ import annotations
@@ -34,7 +39,7 @@ _BATCH_BYTES: Final = 1 << 20
 
 
 class _Group:
-    """A batch in which each operation is one request. A deadline of 0 starts at the submission."""
+    """A batch with one operation and one future per request. A deadline of 0 is set at submission."""
 
     def __init__(self, bucket: bytes, options: RequestOptions | None, deadline_ns: int = 0) -> None:
         self.bucket, self.options, self.deadline_ns = bucket, options, deadline_ns
@@ -49,7 +54,7 @@ class _Group:
 
 
 class RequestBatcher:
-    """Gathers requests until the end of the turn. ``pending`` has the futures that lack their answers."""
+    """Collects requests until the end of the turn. ``pending`` holds the futures that are unresolved."""
 
     def __init__(
         self, batches: Batches, store: Store, readiness: Readiness, older: OlderNodes, prefetcher: Prefetcher
@@ -70,7 +75,7 @@ class RequestBatcher:
         options: RequestOptions | None,
         ttl_ms: int | None = None,
     ) -> asyncio.Future[bytes]:
-        """Add an operation to this turn's batch, and return the future of its answer."""
+        """Add an operation to this turn's batch, and return the future of its encoded result."""
         name = digest.address_name(self._store.bucket(bucket).name, key)
         group = self._open.get((bucket, options))
         if group is None or len(group.futures) == _BATCH_REQUESTS_MAX or group.batch.used > _BATCH_BYTES:
@@ -98,7 +103,8 @@ class RequestBatcher:
                 self._end(future, error)
 
     def _on_answers(self, group: _Group, batch: columns.Batch, indices: Sequence[int]) -> None:
-        reads, others = [], []
+        """Resolve the futures of decided requests, and retry the requests that were not executed."""
+        reads, retries = [], []
         undone = [index for index in indices if batch.status[index] == columns.AGAIN]
         if undone and (cold := self._store.cold_reads.find_cold(b"".join(map(batch.digest, undone)))):
             task = self._loop.create_task(self._fetch(group.pick(undone), cold))
@@ -116,14 +122,14 @@ class RequestBatcher:
             elif not self._older.forward(
                 batch, index, group.options, group.deadline_ns, partial(self._on_forwarded, group, index)
             ):
-                others.append(index)
+                retries.append(index)
         if reads:
             part = group.pick(reads)
             self._batches.updates.ask(
                 part.batch, part.deadline_ns, part.options, partial(self._on_read, part)
             )
-        if others:
-            self._retry(group, others)
+        if retries:
+            self._retry(group, retries)
 
     async def _fetch(self, group: _Group, cold: ColdRead) -> None:
         try:
@@ -136,24 +142,26 @@ class RequestBatcher:
             self._resubmit(group)
 
     def _may_read_here(self, group: _Group, index: int, error: SadikError | None) -> bool:
+        """Return True if a get that did not succeed should be repeated as a quorum read from this node."""
         if group.batch.kinds[index] != columns.CONTEXT_GET or self._store.bucket(group.bucket).stops_reads:
             return False
         if isinstance(error, CorruptRecord):
             return not self._batches.is_alone
         return group.batch.status[index] == columns.AGAIN
 
-    def _on_read(self, group: _Group, flight: Flight, news: News) -> None:
+    def _on_read(self, group: _Group, flight: Flight, newer_sets: News) -> None:
+        """Resolve gets from the result of their quorum read."""
         batch, now_ms, unread = group.batch, self._store.clock.wall_ms(), []
         for index, future in enumerate(group.futures):
-            stored = news.get(index) or flight.before(index)
+            stored = newer_sets.get(index) or flight.before(index)
             if batch.status[index] == columns.AGAIN:
                 unread.append(index)
             elif index in batch.errors or not (
-                got := self._store.run_context(None, batch, now_ms, index, stored)
+                result := self._store.run_context(None, batch, now_ms, index, stored)
             ):
                 self._end(future, batch.errors[index])
             else:
-                self._end(future, got[0])
+                self._end(future, result[0])
         if unread:
             self._retry(group, unread)
 
@@ -164,19 +172,23 @@ class RequestBatcher:
             self._end(group.futures[index], outcome)
 
     def _retry(self, group: _Group, indices: list[int]) -> None:
-        """Submit requests again. They wait for a tick unless the other requests may have crowded them out."""
-        delay_ms, rest = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
+        """Resubmit requests until their deadline.
+
+        If they are only a part of their batch, the other requests may have crowded them out, so they are
+        resubmitted at once. Otherwise they wait for one tick.
+        """
+        delay_ms, retry_group = TICK_MS * (len(indices) == len(group.futures)), group.pick(indices)
         try:
             buckets = self._store.buckets
-            bucket = (buckets.for_write if rest.batch.writes else buckets.get)(group.bucket)
+            bucket = (buckets.for_write if retry_group.batch.writes else buckets.get)(group.bucket)
             if self._batches.now_ns() + delay_ms * 1_000_000 >= group.deadline_ns:
                 cause = (
                     "the bucket is paused" if bucket.is_paused else "no replica can coordinate the request"
                 )
                 raise Misrouted(f"{cause}; nothing was done")
-            self._loop.call_later(delay_ms / 1000, self._resubmit, rest)
+            self._loop.call_later(delay_ms / 1000, self._resubmit, retry_group)
         except SadikError as error:
-            for future in rest.futures:
+            for future in retry_group.futures:
                 self._end(future, error)
 
     def _resubmit(self, group: _Group) -> None:

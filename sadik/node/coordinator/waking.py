@@ -1,12 +1,16 @@
-"""Keeps a node that resumes after a pause from running stale requests.
+"""Keeps a node that resumes after a process pause from executing stale requests.
 
-A client that has timed out may have retried at another node, and written newer values. Its first request is
-still in a socket of the paused node, and would overwrite them. So the node probes its peers, and:
+A client that has timed out may have retried at another node, and then written newer values. Its first request
+is still in a socket of the paused node, and would overwrite them. So a node that detects a gap between its
+timer ticks sends each peer a probe (``PROBE``), and:
 
-- holds the input of clients until a majority has replied, and the event loop has read the sockets. By then it
+- holds client input until a majority has replied, and the event loop has read the sockets. By then the node
   knows whether it was demoted, and which clients have closed their connections.
-- returns the forwarded requests that precede a peer's reply, because only that peer knows whether their
-  clients still wait. A node that learns of its demotion does this too, since its links may have stalled.
+- returns unexecuted the forwarded requests that arrive before their sender's reply to the probe, because only
+  that peer knows whether their clients are still waiting. A node that learns of its demotion does this too,
+  since its links may have stalled.
+
+The client APIs call ``holds`` and ``is_holding``, and ``forwards.py`` calls ``is_stale``.
 """
 
 from __future__ import annotations
@@ -26,18 +30,18 @@ from sadik.node.coordinator.batches import TICK_MS, Batches
 from sadik.node.coordinator.touched import ConflictsRequest
 
 STALL_NS: Final = 250_000_000
-"""A longer gap between two ticks is a pause, and a client that closes after a longer wait has timed out."""
+"""A longer gap between two ticks is a pause. A client that disconnects after a longer wait has timed out."""
 TICK_NS: Final = TICK_MS * 1_000_000
 
 _POLL_S: Final = 0.002
 _POLLS_MIN: Final = 10
-"""Enough iterations of the event loop to accept a connection, and to read its requests and its end."""
+"""Enough iterations of the event loop to accept a connection, and to read its requests and its EOF."""
 PROBE: Final = encode(ConflictsRequest(b"", 0))
-"""A call without effect. Unlike a PONG, its reply is delivered after the peer's earlier requests."""
+"""A request without effect. Unlike a PONG, its reply is delivered after the peer's earlier requests."""
 
 
 class Waking:
-    """Detects pauses of this process. The data path consults it only after ``Batches.awake_until_ns``."""
+    """Detects pauses of this process. The request path consults it only past ``Batches.awake_until_ns``."""
 
     def __init__(self, config: ClusterConfig, batches: Batches, peers: Peers) -> None:
         self._probed_ns = 0
@@ -46,12 +50,13 @@ class Waking:
         self._awake_ns = min(TICK_NS + config.takeover_ms * 1_000_000 // 4, STALL_NS)
         self._ticked_ns: int | None = None
         self._linked: set[NodeId] = set()
-        # The peers that have neither answered the latest probe nor opened a new link.
+        # The peers that have neither answered the latest probe nor opened a new link since.
         self._unheard: set[NodeId] = set()
         self._held: dict[Callable[[], object], None] = {}
         self._poller: asyncio.TimerHandle | None = None
         self._polls = 0
-        # Another site may have taken over during the pause, and only its nodes' views tell.
+        # Wait for all peers instead of a majority. Another site may have taken over during a long pause, and
+        # only its nodes can report that.
         self._awaits_all = False
         peers.watch(self._on_link_up, self._on_link_down)
 
@@ -60,35 +65,36 @@ class Waking:
         self._release()
 
     def is_holding(self) -> bool:
-        """Whether the input of clients must wait."""
+        """Return True if client input must wait."""
         self._detect_pause()
         return self._poller is not None
 
     def holds(self, resume: Callable[[], object]) -> bool:
-        """Like ``is_holding``. If True, ``resume`` is called once when the wait is over."""
+        """Like ``is_holding``. If it returns True, ``resume`` is called once when the wait is over."""
         if is_holding := self.is_holding():
             self._held[resume] = None
         return is_holding
 
     def is_stale(self, peer: NodeId) -> bool:
-        """Whether a request that a peer has forwarded must be returned to it."""
+        """Return True if a request forwarded by this peer may predate a pause, and must not be executed."""
         self._detect_pause()
         return peer in self._unheard
 
     def has_paused_since(self, begun_ns: int) -> bool:
-        """Whether this node has paused, or was demoted by a peer, since a request arrived."""
+        """Return True if this node has paused, or was demoted by a peer, since the monotonic time given."""
         self._detect_pause()
         return begun_ns < self._probed_ns
 
     def is_timeout(self, waited_ns: int, is_queued: bool = False) -> bool:
-        """True if a client that has closed after waiting this long has given up on its request.
+        """Return True if a client that disconnected after waiting this long has given up on its request.
 
-        A lone node drops only queued requests, because its clients cannot have retried at another node.
+        A single node drops only requests that are still queued, because its clients cannot have retried at
+        another node.
         """
         return waited_ns > STALL_NS and (is_queued or not self._batches.is_alone)
 
     def probe(self) -> None:
-        """Treat each peer's forwarded requests as stale until it has answered a new call."""
+        """Probe all peers, and treat the requests that each forwards as stale until it has replied."""
         self._probed_ns, self._batches.awake_until_ns = self._now_ns(), 0
         self._unheard |= self._linked
         for peer in sorted(self._linked):

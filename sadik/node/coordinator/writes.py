@@ -1,4 +1,4 @@
-"""The payload of a put in a batch, and the limits of all writes."""
+"""Helpers for writes: the payload of a put with a causal context, and the size limits of values."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ def check_payload(payload: bytes | None, bytes_max: int) -> None:
 
 
 def check_version_set(stored: bytes, bytes_max: int, siblings_max: int) -> None:
-    """Raise ``LimitReached`` for too large a set. The kernel itself enforces ``SIBLINGS_MAX``."""
+    """Raise ``LimitReached`` if a version set has too many bytes or siblings.
+
+    The kernel itself enforces the hard limit ``SIBLINGS_MAX``.
+    """
     if len(stored) > bytes_max:
         raise LimitReached(f"the values of this key would take more than {bytes_max} bytes")
     if siblings_max < versions.SIBLINGS_MAX and len(versions.decode(stored)[1]) > siblings_max:

@@ -1,6 +1,8 @@
-"""Amounts that counters add up: whole numbers of units of 10**-17, so sums are exact in any order.
+"""Fixed-point arithmetic for counters. Amounts are integers in units of 10**-17, so sums commute exactly.
 
-That holds each integer of 64 bits, and the 17 decimals that Redis prints.
+This represents every 64-bit integer, and the 17 decimals that Redis prints. A counter's value is an optional
+base value plus the *totals* of its *series* of increments, each from one actor
+(``kernels/reference/typed.py``).
 
 This module is compiled (``amounts.pxd``).
 """
@@ -25,26 +27,26 @@ def units_of(text: bytes) -> int | None:
     """Parse a decimal number into units; None if the text is no such number, or out of range."""
     if len(text) <= 18 and text.isdigit() and (len(text) == 1 or not text.startswith(b"0")):
         return int(text) * UNIT
-    found = _NUMBER.fullmatch(text)
-    if found is None:
+    match = _NUMBER.fullmatch(text)
+    if match is None:
         return None
-    sign, whole, rest = found.groups(b"")
-    units = int(whole) * UNIT + int(rest.ljust(17, b"0"))
+    sign, whole, fraction = match.groups(b"")
+    units = int(whole) * UNIT + int(fraction.ljust(17, b"0"))
     units = -units if sign else units
     return units if -LIMIT <= units < LIMIT else None
 
 
 def text_of(units: int) -> bytes:
-    """An amount in decimal digits, without zeros at its end."""
-    whole, rest = divmod(abs(units), UNIT)
+    """Format an amount as a decimal number without trailing zeros."""
+    whole, fraction = divmod(abs(units), UNIT)
     sign = b"-" if units < 0 else b""
-    if not rest:
+    if not fraction:
         return b"%s%d" % (sign, whole)
-    return b"%s%d.%s" % (sign, whole, (b"%017d" % rest).rstrip(b"0"))
+    return b"%s%d.%s" % (sign, whole, (b"%017d" % fraction).rstrip(b"0"))
 
 
 def series_start(total: versions.Value) -> int:
-    """The stamp at which the series of increments behind a total began."""
+    """Return the timestamp at which the series of increments behind a total began."""
     return int.from_bytes(total.payload[:8], "little")
 
 
@@ -60,11 +62,11 @@ def add_up(kind: int, payload: bytes | None, total: int) -> bytes:
         score = 0.0 if payload is None else _SCORE.unpack(payload)[0]
         return _SCORE.pack(score + total / UNIT)
     units = 0 if payload is None else units_of(payload)
-    # Text that another client wrote meanwhile is shown as it is.
+    # A non-numeric value that another client wrote concurrently is returned unchanged.
     return payload if units is None and payload is not None else text_of((units or 0) + total)
 
 
 def shown(view: typed.View, kind: int = 0) -> bytes | None:
-    """The value that a view has for clients, None without one; ``kind`` as for ``add_up``."""
+    """Return the value that clients see in a view, or None if it has none. ``kind`` is as for ``add_up``."""
     payload = None if view.value is None else view.value.payload
     return payload if view.total is None else add_up(kind, payload, view.total)

@@ -1,7 +1,8 @@
-"""The records that this node held once it had lost contact with some members.
+"""Tombstone purging during an outage: the records that existed when some members became unreachable.
 
-Those members cannot hold a value that the others write later. So the tombstone of a record outside the census
-may be purged without them (``purging/partial.py``).
+The *census* is a compact set of these records. The absent members cannot hold a value that the others write
+later. So the tombstone of a record outside the census may be purged without them. ``purging/partial.py``
+takes the census, and runs such *partial proofs*.
 """
 
 from __future__ import annotations
@@ -17,15 +18,17 @@ from sadik.node.data.items import KEY_DIGEST_BYTES, Item, key_bytes
 from sadik.node.data.pruning import is_proven
 
 _FOREIGN: Final = 256
-"""The actor of no node. In a version vector it marks a write that may replace a value of an absent member."""
+"""A reserved actor ID. In a version vector it marks a write that may supersede an absent member's value."""
 
 
 class Census:
-    """A set of records in four bytes each. A false positive, one in a million, only keeps a tombstone.
+    """An approximate set of records, with a four-byte fingerprint for each.
+
+    A false positive, about one in a million, only keeps a tombstone for longer.
 
     Attributes:
         last: The digest that the scan has reached.
-        proven: Like ``Store.proven``, but among the connected members.
+        proven: Like ``Store.proven``, but only among the connected members.
         purged_before: The partial proofs of earlier censuses have purged tombstones below this timestamp.
     """
 
@@ -37,7 +40,7 @@ class Census:
         self._pinned: set[bytes] = set()
 
     def add_page(self, records: Sequence[tuple[bytes, int]]) -> None:
-        """Add the next digests in order, each with its space or 0.
+        """Add the scan's next page of (digest, space or 0 if unknown) pairs, in ascending order.
 
         An element also adds its key, whose tombstone would hide it.
         """
@@ -52,13 +55,13 @@ class Census:
         self._pinned.add(digest)
 
     def has(self, digest: bytes, name: bytes) -> bool:
-        wanted = digest if key_bytes(name) < len(name) else digest[:KEY_DIGEST_BYTES]
-        page = bisect_left(self._page_ends, wanted)
-        is_scanned = page < len(self._pages) and _fingerprint(wanted) in self._pages[page]
+        lookup = digest if key_bytes(name) < len(name) else digest[:KEY_DIGEST_BYTES]
+        page = bisect_left(self._page_ends, lookup)
+        is_scanned = page < len(self._pages) and _fingerprint(lookup) in self._pages[page]
         return is_scanned or digest in self._pinned
 
     def may_purge(self, item: Item, proven: int) -> bool:
-        """Return True for a tombstone below ``proven`` that replaces nothing on an absent member."""
+        """Return True for a tombstone below ``proven`` that cannot supersede a value on an absent member."""
         digest, name, stored = item
         return (
             versions.is_dead(stored)
@@ -69,7 +72,10 @@ class Census:
 
 
 def marked_foreign(context: versions.Entries) -> versions.Entries:
-    """Mark a context that a client may have brought from the other side of a network partition."""
+    """Mark a context that a client may have brought from the other side of a network partition.
+
+    A tombstone that is written with it is kept until a proof by all members.
+    """
     return sorted({**dict(context), _FOREIGN: max(stamp for _, stamp in context)}.items())
 
 

@@ -1,6 +1,14 @@
-"""Encodes the head that gives a hash field its TTL, for ``Record.expire_field``.
+"""Encodes the TTL of a hash field, for ``Record.expire_field``.
 
-``kernels/reference/typed.py`` has the rules by which these sets are read.
+The TTL is stored in a *head*: a value of the kind HEAD in the field's own version set. Its metadata holds:
+
+- the timestamp of the value that the head repeats, under which it competes with concurrent writes. For a
+  counter it is the field's clear timestamp instead.
+- the *reach*: only a tombstone above this timestamp wins against the head. For a counter it is the start of
+  the newest series of increments instead.
+- whether the head has a value, which is False for a counter.
+
+``kernels/reference/typed.py`` has the rules by which such version sets are read.
 
 This module is compiled (``field_heads.pxd``).
 """
@@ -15,11 +23,11 @@ from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
 _METADATA: Final = struct.Struct("<QQ?")
-"""The metadata of a field's head: two stamps (floor and reach, see ``typed.py``), and a flag for a value."""
+"""The metadata of a field's head, as described above."""
 
 
 def first_stamp(value: versions.Value) -> int | None:
-    """The stamp at which the value or series of a field's head began; None for any other value."""
+    """Return the timestamp at which a field head's value or series began; None if it is not such a head."""
     if value.kind != typed.HEAD or len(value.metadata) < _METADATA.size:
         return None
     written, reach, has_value = _METADATA.unpack_from(value.metadata)
@@ -32,10 +40,10 @@ def with_expiry(
     """Return the version set of a live field with a new head that holds another expiry.
 
     The head repeats the value under a new dot, because a replica that misses the head removes the old value
-    at the old expiry. Totals stay as they are, so concurrent increments count.
+    at the old expiry. A counter's totals are kept as they are, so concurrent increments still count.
 
     Args:
-        forgotten: This replica may have forgotten the tombstones below this stamp.
+        forgotten: This replica may have purged the tombstones below this timestamp.
     """
     totals = [] if view.total is None else _totals_above(versions.decode(stored)[1], view.bottom)
     if view.value is None:
@@ -46,16 +54,16 @@ def with_expiry(
         metadata, payload = _METADATA.pack(written, reach, True), view.value.payload
     if 0 <= versions.all_gone_at(stored) <= expires_at_ms:
         actor = versions.ephemeral(actor)
-    made = versions.replace(stored, actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
+    with_head = versions.replace(stored, actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload)
     if not totals:
-        return made
-    entries, values = versions.decode(made)
-    known = dict(entries) | {total.actor: total.stamp for total in totals}
-    return versions.encode(sorted(known.items()), sorted([*values, *totals]))
+        return with_head
+    entries, values = versions.decode(with_head)
+    clock = dict(entries) | {total.actor: total.stamp for total in totals}
+    return versions.encode(sorted(clock.items()), sorted([*values, *totals]))
 
 
 def metadata_of(value: versions.Value, reach: int) -> bytes:
-    """The metadata of a head, or that of a head with this reach for an ordinary value."""
+    """Return a head's metadata. For an ordinary value, return that of a head for it with this reach."""
     is_head = value.kind == typed.HEAD and len(value.metadata) == _METADATA.size
     return value.metadata if is_head else _METADATA.pack(value.stamp, reach, True)
 

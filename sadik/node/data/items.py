@@ -1,4 +1,8 @@
-"""Names and digests of single keys, and packets of a few version sets."""
+"""Helpers for single records: their names and digests, and packets of a few version sets.
+
+A record's *name* encodes its bucket and key, and for an element also its kind and element name. Its *digest*
+is the 16-byte hash of that name, under which the record is stored and placed on the ring.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ BucketName: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=1, max_length=2
 CollectionKind: TypeAlias = Annotated[int, msgspec.Meta(ge=typed.SET, le=typed.STREAM)]
 
 Item = tuple[bytes, bytes, bytes]
-"""(digest, name, set) of one key."""
+"""One record as (digest, name, version set)."""
 
 KEY_DIGEST_BYTES: Final = 8
 """A key and its elements share this many leading bytes of their digests."""
@@ -38,7 +42,7 @@ class HashedKey(NamedTuple):
 
     @classmethod
     def of(cls, bucket: Bucket, key: bytes, element: bytes = b"") -> HashedKey:
-        """Name and hash a key, or its ``element``: a byte for the kind (``typed``), then the name.
+        """Build the name and digest of a key, or of its ``element``: a kind byte (``typed``), then its name.
 
         Raises ``InvalidRequest`` for a key of more than 65535 bytes.
         """
@@ -59,7 +63,7 @@ def digest_in_bucket(bucket: Bucket, key: bytes) -> bytes:
 
 
 def hash_names(batch: columns.Batch, tagged: bytes, hasher: Hasher | None = None) -> None:
-    """Give a batch the digests of its names. ``BucketRegistry`` has ``tagged`` and ``hasher``."""
+    """Fill in a batch's digests from its names. ``tagged`` and ``hasher`` come from ``BucketRegistry``."""
     names = batch.count, batch.data, batch.name_starts, batch.name_lengths, batch.digests
     digest.name_digests(*names, hasher)
     if tagged:
@@ -81,9 +85,9 @@ def has_value(view: typed.View) -> bool:
     return bool(view.kind) or view.value is not None or view.total is not None
 
 
-def is_flushed_or_expired(stored: bytes, floor: int, now_ms: int) -> bool:
-    """Return True for a version set that each replica removes in its own time, without a tombstone."""
-    return versions.stamp_max(stored) <= floor or 0 < versions.all_gone_at(stored) <= now_ms
+def is_flushed_or_expired(stored: bytes, flushed_at: int, now_ms: int) -> bool:
+    """Return True for a version set that each replica removes independently, without a tombstone."""
+    return versions.stamp_max(stored) <= flushed_at or 0 < versions.all_gone_at(stored) <= now_ms
 
 
 def token_of(digest: bytes) -> int:

@@ -1,4 +1,4 @@
-"""The hook for state that is derived from stored records.
+"""The hook for state that is derived from stored records, such as the collection cache.
 
 This module is compiled (``observer.pxd``).
 """

@@ -1,8 +1,16 @@
-"""Prunes the version sets of keys: plain values (``collect``), counters and heads (``prune_key``).
+"""Prunes a key's version set: removes the values and clock entries that no replica needs any more.
 
-A value that ends other values stays until the horizon, like a tombstone, so that a stale replica cannot bring
-them back. The totals of series that ended long ago are summed into a *fold*, which is the same on every node.
-A fold covers all totals up to a stamp below which no replica can have anything new.
+These are pure functions for the garbage collector. ``collect`` handles strings, and ``prune_key`` handles
+counters and the keys of collections. ``kernels/reference/typed.py`` defines their values:
+
+- A *head* holds a key's kind, creation time, expiry and clear timestamp. Its payload is the clear timestamp
+  (u64), the creation (u64) and the kind (byte 16, which is 0 for a counter).
+- A *total* is the running sum of one actor's *series* of increments.
+- ``bottom`` is the timestamp at or below which a key's totals and elements are hidden.
+
+A value that hides other values stays until the horizon, like a tombstone, so that a stale replica cannot
+resurrect them. The totals of series that ended long ago are summed into one *fold*, which every node computes
+identically. A fold covers all totals up to a timestamp below which no replica can have anything new.
 """
 
 from __future__ import annotations
@@ -16,11 +24,11 @@ from sadik.kernels import typed, versions
 from sadik.node.data.amounts import series_start
 
 _FOLD_STEP: Final = 1 << 42
-"""A fold ends at a multiple of this stamp, which is 18.6 hours."""
+"""A fold ends at a multiple of this many timestamps, which is 18.6 hours."""
 _QUIET: Final = 864_000_000 << 16
-"""Ten days in stamps. A series of increments may go on for this long after its last one."""
+"""Ten days in timestamps. A series may be continued for this long after its last increment."""
 _BACKDATED: Final = 3_600_000 << 16
-"""An hour in stamps. EXPIRE and PERSIST backdate a string by up to this time (``Record.expire``)."""
+"""An hour in timestamps. EXPIRE and PERSIST backdate a string by up to this much (``Record.expire``)."""
 
 
 def collect(
@@ -37,43 +45,44 @@ def collect(
     """Prune a string's version set. Returns ``stored`` if unchanged, and ``b""`` if nothing is left.
 
     Args:
-        entries, values: ``stored``, decoded.
-        floor: Truncation stamp of the bucket.
+        entries, values: The vector clock and the values of ``stored``, decoded.
+        floor: The bucket's flush timestamp.
         tombstone_horizon: Tombstones with a smaller timestamp are purged.
-        entry_horizon: Entries without values and with a smaller ``seen`` are dropped.
+        entry_horizon: Clock entries without values are dropped if the whole version set is older than this.
         lww: The bucket keeps only the newest of concurrent values. A dropped one may expire later.
     """
     visible = [value for value in values if value.stamp > floor]
-    living = [
+    live = [
         value
         for value in visible
         if (value.kind == typed.EXPIRED or not 0 <= value.expires_at_ms <= now_ms)
         and not (value.flags & versions.TOMBSTONE and value.stamp < tombstone_horizon)
     ]
-    shown = max(((value.stamp, value.actor) for value in living), default=None)
+    winner = max(((value.stamp, value.actor) for value in live), default=None)
     kept = [
         value
         for value in visible
-        if shown is not None and (value in living or (value.stamp, value.actor) > shown)
+        if winner is not None and (value in live or (value.stamp, value.actor) > winner)
     ]
-    left = stored if len(kept) == len(values) else versions.encode(entries, kept)
-    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(left) == 0:
+    pruned = stored if len(kept) == len(values) else versions.encode(entries, kept)
+    if not kept and (len(entries) == 1 or not lww) and versions.all_gone_at(pruned) == 0:
         return b""
-    # Values below the floor cannot come back, so their entries may go.
-    left = versions.forget(left, max(entry_horizon, floor + 1))
-    if left and not kept and visible:
-        # Another replica may have an older concurrent value. A tombstone must go on hiding it.
+    # Flushed values cannot come back, so their clock entries may be dropped.
+    pruned = versions.forget(pruned, max(entry_horizon, floor + 1))
+    if pruned and not kept and visible:
+        # Another replica may have an older concurrent value, which a tombstone must continue to hide.
         newest = max(visible, key=lambda value: (value.stamp, value.actor))
         if newest.stamp >= tombstone_horizon:
             return versions.encode(entries, [expired_string(newest)])
-    return left
+    return pruned
 
 
 def proof_needed(value: versions.Value) -> int:
-    """The stamp that a proof must have passed before it applies to a key with this value.
+    """Return the timestamp that a purge proof must exceed before it applies to a key with this value.
 
-    A proof covers the writes that were made before its time. A string may have been written an hour after its
-    stamp, but not after its expiry. A counter or collection takes writes until its expiry.
+    A proof (``node/purging``) covers the writes that were made before its time. A backdated string may have
+    been written up to an hour after its timestamp, but not after its expiry. A counter or collection accepts
+    writes until its expiry.
     """
     expiry = max(value.stamp, value.expires_at_ms << 16)
     if value.kind == typed.EXPIRED:
@@ -86,14 +95,14 @@ def proof_needed(value: versions.Value) -> int:
 
 
 def is_proven(stored: bytes, proven: int) -> bool:
-    """Return True if a proof covers all of a key's version set."""
+    """Return True if a purge proof up to the timestamp ``proven`` covers a key's whole version set."""
     if versions.stamp_max(stored) >= proven:
         return False
     return max(map(proof_needed, versions.decode(stored)[1]), default=0) < proven
 
 
 def expired_string(value: versions.Value) -> versions.Value:
-    """The tombstone that stands for an expired string. Its metadata keeps the string's ``proof_needed``."""
+    """Return the tombstone for an expired string. Its metadata keeps the string's ``proof_needed``."""
     needed = min(proof_needed(value), (1 << 64) - 1).to_bytes(8, "little")
     return versions.Value(value.actor, value.stamp, versions.TOMBSTONE, typed.EXPIRED, -1, needed, b"")
 
@@ -101,62 +110,65 @@ def expired_string(value: versions.Value) -> versions.Value:
 def without_payloads(stored: bytes) -> bytes:
     """Replace each value of a set by a tombstone with the same dot and expiry."""
     entries, values = versions.decode(stored)
-    dead = [one._replace(flags=versions.TOMBSTONE, kind=0, metadata=b"", payload=b"") for one in values]
+    dead = [value._replace(flags=versions.TOMBSTONE, kind=0, metadata=b"", payload=b"") for value in values]
     return versions.encode(entries, dead)
 
 
 def base_without_expiry(value: versions.Value) -> versions.Value:
     """Rewrite the base value of a counter without its expiry, because the counter gets a new one.
 
-    It gets a new dot, because a replica that misses the new expiry removes the old dot at the expiry that it
-    knows. The stamp stays, so the totals still count. Every node derives the same dot.
+    The value gets a new dot, because a replica that misses the new expiry removes the old dot at the old
+    expiry. The timestamp stays, so the totals still count. The actor is a hash, so every node derives the
+    same dot.
     """
     content = value.stamp.to_bytes(8, "little") + value.payload
     return value._replace(actor=int.from_bytes(blake3(content).digest(8), "little"), expires_at_ms=-1)
 
 
 def _without_entries_of(entries: versions.Entries, expired: Iterable[versions.Value]) -> versions.Entries:
-    """The entries without those of an expired counter's parts.
+    """Return the vector clock without the entries of an expired counter's totals and base value.
 
-    An entry would remove its part at the other replicas, too, although these may know a later expiry.
+    An entry without its value would delete that value on the other replicas, too, although they may know of a
+    later expiry.
     """
     actors = {value.actor for value in expired if _is_part(value)}
     return [entry for entry in entries if entry[0] not in actors]
 
 
 def _is_part(value: versions.Value) -> bool:
-    """Return True for a total or a base value of a counter that any replica's renewal would keep."""
+    """Return True for a counter's total or base value that would survive a TTL renewal on any replica."""
     return value.kind == typed.TOTAL or (not value.kind and value == base_without_expiry(value))
 
 
 def _tombstone_of(newest: versions.Value, values: Sequence[versions.Value]) -> versions.Value:
-    """The tombstone that stands for the values of a key that has ended.
+    """Return the tombstone that replaces the values of an expired key.
 
-    For a counter it keeps the head's floor, so that it can give way to a concurrent renewal (``typed.py``).
+    For a counter, its metadata keeps the head's clear timestamp, so that a concurrent renewal of the TTL can
+    still win (``typed.py``).
     """
-    floor = b""
+    metadata = b""
     if newest.kind == typed.HEAD and newest.expires_at_ms >= 0 and not newest.payload[16]:
-        covered = [one for one in values if not _is_part(one)]
-        if all(one.kind == typed.HEAD and _floor(one) <= _floor(newest) for one in covered):
-            floor = newest.payload[:8]
-    return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=floor, payload=b"")
+        covered = [value for value in values if not _is_part(value)]
+        if all(value.kind == typed.HEAD and _floor(value) <= _floor(newest) for value in covered):
+            metadata = newest.payload[:8]
+    return newest._replace(flags=versions.TOMBSTONE, kind=typed.EXPIRED, metadata=metadata, payload=b"")
 
 
 def expired_head(
-    stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], floor: int, now_ms: int
+    stored: bytes, entries: versions.Entries, values: Sequence[versions.Value], flushed_at: int, now_ms: int
 ) -> bytes | None:
-    """A shortcut of ``prune_key`` for a key that has expired by its only head; None for any other key."""
+    """A fast path of ``prune_key`` for a key whose only head has expired. Returns None for any other key."""
     others = [value for value in values if value.kind != typed.TOTAL]
     if len(others) != 1:
         return None
     _, stamp, _, kind, expires_at_ms, _, _ = others[0]
-    if kind != typed.HEAD or stamp <= floor or not 0 <= expires_at_ms <= now_ms:
+    if kind != typed.HEAD or stamp <= flushed_at or not 0 <= expires_at_ms <= now_ms:
         return None
-    shown, _, bottom, _, _, _, has_total = typed.glance(stored, floor, now_ms, False)
-    if shown or has_total or bottom != max(stamp, expires_at_ms << 16):
+    visible_kind, _, bottom, _, _, _, has_total = typed.glance(stored, flushed_at, now_ms, False)
+    if visible_kind or has_total or bottom != max(stamp, expires_at_ms << 16):
         return None
-    gone = _tombstone_of(others[0], others)
-    return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [gone])
+    tombstone = _tombstone_of(others[0], others)
+    return versions.encode(_without_entries_of(entries, values) if len(values) > 1 else entries, [tombstone])
 
 
 def prune_key(
@@ -173,70 +185,77 @@ def prune_key(
     """Prune the version set of a key that is, or was, a counter or a collection.
 
     Args:
-        fold_horizon: Series that ended ten days before it are folded; by default ``tombstone_horizon``.
+        fold_horizon: Series that ended ten days before it are folded. The default is ``tombstone_horizon``.
         floor, tombstone_horizon, entry_horizon: As for ``collect``.
     """
     if len(values) == 1 and typed.glance(stored, floor, now_ms, False)[0]:
-        # Most collections have nothing but their head.
+        # The key of most collections holds nothing but one head.
         return versions.forget(stored, entry_horizon)
     view = typed.look(stored, floor, now_ms)
     heads = [value for value in values if value.kind == typed.HEAD and value.stamp > floor]
     untyped = [
         value for value in values if value.kind not in (typed.HEAD, typed.TOTAL) and value.stamp > floor
     ]
-    # Among equal stamps, the string decides the expiry.
+    # Among equal timestamps, the string decides the expiry.
     newest = max(
-        [*heads, *untyped], key=lambda one: (one.stamp, one.kind != typed.HEAD, one.actor), default=None
+        [*heads, *untyped],
+        key=lambda candidate: (candidate.stamp, candidate.kind != typed.HEAD, candidate.actor),
+        default=None,
     )
     kept: set[versions.Value] = set()
     if view.kind or view.value or view.total is not None:
-        # Keep the newest value for the expiry, the last creation for the kind, and the greatest floor.
+        # The key is live. Keep the newest value for the expiry, the head with the greatest clear timestamp,
+        # and the last creation for the kind.
         kept = {newest} if newest else set()
         kept |= {max(heads, key=_floor)} if heads else set()
         # The head of a counter creates no collection.
-        created = [one for one in heads if one.payload[16]]
+        created = [head for head in heads if head.payload[16]]
         kept |= {max(created, key=_creation)} if created else set()
-        # Keep the last expiry of each kind. Otherwise an expired collection would appear again.
+        # Keep the last expiry of each kind. Otherwise an expired collection would reappear.
         bottom = typed.look(stored, floor, 0).bottom
         expiries = [
-            one for one in heads if not one.payload[16] or (_sets_expiry(one) and _creation(one)[0] > bottom)
+            head
+            for head in heads
+            if not head.payload[16] or (_sets_expiry(head) and _creation(head)[0] > bottom)
         ]
-        kept.update({one.payload[16]: one for one in sorted(expiries, key=_age)}.values())
-        # Concurrent expiries decide together whether an earlier one has ended what came before the creation.
-        kept.update(one for one in expiries if one.stamp > bottom)
-        # Keep the value at the bottom. Only a renewed counter's tombstone lies above it, and holds a floor.
-        kept.update(one for one in untyped if one.stamp >= bottom)
-        if (ends := max(untyped, key=_age, default=None)) and ends.stamp >= tombstone_horizon:
-            kept.add(ends)
+        kept.update({head.payload[16]: head for head in sorted(expiries, key=_age)}.values())
+        # Keep concurrent expiries. Together they decide whether an earlier expiry has hidden what was written
+        # before the creation.
+        kept.update(head for head in expiries if head.stamp > bottom)
+        # Keep the string or tombstone that defines ``bottom``. Only the tombstone of a renewed counter lies
+        # above that, and it holds a clear timestamp.
+        kept.update(value for value in untyped if value.stamp >= bottom)
+        if (last_untyped := max(untyped, key=_age, default=None)) and last_untyped.stamp >= tombstone_horizon:
+            kept.add(last_untyped)
     elif newest and max(newest.stamp, newest.expires_at_ms << 16) >= tombstone_horizon:
         is_deleted = newest.flags & versions.TOMBSTONE
         kept = {newest if is_deleted else _tombstone_of(newest, values)}
         alone = typed.look(_set_of(newest), floor, now_ms)
-        reach = min([view.bottom, *(_creation(one)[0] for one in heads if one.payload[16])])
-        has_ender = any(one.stamp >= reach for one in untyped)
-        if newest.kind == typed.HEAD and (has_ender or alone.kind or alone.bottom < view.bottom):
-            # Keep the value that has ended the key, or an unpruned replica would revive the key.
+        reach = min([view.bottom, *(_creation(head)[0] for head in heads if head.payload[16])])
+        is_ended_by_write = any(value.stamp >= reach for value in untyped)
+        if newest.kind == typed.HEAD and (is_ended_by_write or alone.kind or alone.bottom < view.bottom):
+            # Keep the value that has ended the key, or an unpruned replica would resurrect the key.
             kept = {*heads, *untyped}
     totals = live_totals(values, view.bottom)
     fold_horizon = tombstone_horizon if fold_horizon is None else fold_horizon
-    upto = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
-    ended = [value for value in totals if value.stamp <= upto]
+    fold_end = max(0, fold_horizon - _QUIET) // _FOLD_STEP * _FOLD_STEP
+    ended = [value for value in totals if value.stamp <= fold_end]
     newest_ended = max((value.stamp for value in ended if value.actor != typed.FOLD), default=0)
     if newest_ended:
-        # The fold's stamp must not depend on the present time, because all nodes must agree on it.
-        upto = -(-newest_ended // _FOLD_STEP) * _FOLD_STEP
-        payload = upto.to_bytes(8, "little") + sum(map(_sum, ended)).to_bytes(16, "little", signed=True)
-        fold = versions.Value(typed.FOLD, upto, 0, typed.TOTAL, -1, b"", payload)
+        # The fold's timestamp must not depend on the current time, because all nodes must agree on it.
+        fold_end = -(-newest_ended // _FOLD_STEP) * _FOLD_STEP
+        payload = fold_end.to_bytes(8, "little") + sum(map(_sum, ended)).to_bytes(16, "little", signed=True)
+        fold = versions.Value(typed.FOLD, fold_end, 0, typed.TOTAL, -1, b"", payload)
         totals = [fold, *(value for value in totals if value not in ended)]
-        entries = sorted({**dict(entries), typed.FOLD: upto}.items())
-    left = sorted({*kept, *totals})
-    if left == list(values):
+        entries = sorted({**dict(entries), typed.FOLD: fold_end}.items())
+    remaining = sorted({*kept, *totals})
+    if remaining == list(values):
         return versions.forget(stored, entry_horizon)
     if typed.look(stored, floor, 0).bottom < view.bottom:
-        actors = {value.actor for value in left}
+        actors = {value.actor for value in remaining}
         hidden = [value for value in values if value.stamp <= view.bottom and value.actor not in actors]
         entries = _without_entries_of(entries, hidden)
-    return versions.forget(versions.encode(entries, left), entry_horizon)
+    return versions.forget(versions.encode(entries, remaining), entry_horizon)
 
 
 def _set_of(value: versions.Value) -> bytes:
@@ -244,6 +263,7 @@ def _set_of(value: versions.Value) -> bytes:
 
 
 def live_totals(values: Sequence[versions.Value], bottom: int) -> list[versions.Value]:
+    """Return the totals that count: those that began above ``bottom``, and are not part of a fold."""
     totals = [value for value in values if value.kind == typed.TOTAL and series_start(value) > bottom]
     folded = max((value.stamp for value in totals if value.actor == typed.FOLD), default=0)
     return [value for value in totals if value.stamp > folded or value.actor == typed.FOLD]
@@ -263,8 +283,10 @@ def _sets_expiry(head: versions.Value) -> bool:
 
 
 def _floor(head: versions.Value) -> tuple[int, int, int]:
+    """Return the sort key of a head by its clear timestamp."""
     return int.from_bytes(head.payload[:8], "little"), *_age(head)
 
 
 def _creation(head: versions.Value) -> tuple[int, int, int, int]:
+    """Return the sort key of a head by its creation time."""
     return int.from_bytes(head.payload[8:16], "little"), head.payload[16], *_age(head)

@@ -11,8 +11,8 @@ each of these mechanisms contributes:
     conversion       the last change of placement of a bucket that was once strongly consistent, because it
                      kept no tombstones then
 
-A flush has its own floor. An expired value may vanish at any age, but its reader knows the expiry time
-(``client/contexts.py``).
+A flush is not included, because it has its own timestamp. An expired value may vanish at any age, but its
+reader knows the expiry time (``client/contexts.py``).
 
 This module is compiled (``purges.pxd``).
 """
@@ -37,7 +37,7 @@ class Purges:
     """The cutoffs below which records and version vector entries may have been purged.
 
     Attributes:
-        retentions: ``Retention.purged`` of each feature.
+        retentions: For each feature that purges tombstones by itself, its ``Retention.purged``.
     """
 
     def __init__(self, store: Store, proofs: ProofRecord) -> None:
@@ -54,7 +54,7 @@ class Purges:
         Args:
             evicted: The greatest timestamp that a member reports for the bucket in ``evicted``.
         """
-        # A cache purges within seconds, and the nodes that have done so may be gone.
+        # A cache purges within seconds, and the nodes that have done so may have left. So assume the worst.
         evicted = STAMP_MAX if bucket.evicts else evicted
         # The horizon of a single node lies in the future.
         return self._with_common_purges(
@@ -62,10 +62,10 @@ class Purges:
         )
 
     def key_cutoff(self, bucket: Bucket, name: bytes, digest: bytes, entries: versions.Entries) -> int:
-        """Return the cutoff for a key with these entries on this replica.
+        """Return the cutoff on this replica for a key with the vector clock ``entries``.
 
-        It is rounded up to a whole millisecond. A context carries the cutoff minus one as its floor, whose
-        logical bits are then all 1. That tells a purge from a flush (``causality/context.py``).
+        It is rounded up to a whole millisecond. A context carries the cutoff minus one as its lower bound,
+        whose logical bits are then all 1. That distinguishes a purge from a flush (``causality/context.py``).
         """
         proofs, census = self._proofs, self._store.census
         # Evictions and earlier partial proofs have removed only whole records.

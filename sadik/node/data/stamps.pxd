@@ -8,7 +8,7 @@ cdef class Backdating:
     cdef public int64_t reach_ms
     cdef public uint64_t evicted
 
-    @cython.locals(forgotten=uint64_t, oldest_ms=uint64_t)
+    @cython.locals(purged=uint64_t, oldest_ms=uint64_t)
     cpdef uint64_t earliest(self, int64_t now_ms, uint64_t horizon, bint is_cache) except? 0
 
 

@@ -1,12 +1,12 @@
-"""The bounds of a node's stamps: how far back an update may be dated, and the greatest stamp of all runs.
+"""Bounds on a node's timestamps: how far an update may be backdated, and the maximum over all restarts.
 
-An update is *backdated*: its stamp lies right above all that it has read. So a concurrent SET or HSET that
-it has missed is newer, and stays.
+``Backdating``: an update (read-modify-write) gets a timestamp just above everything that it has read, instead
+of the current time. So a concurrent SET or HSET that the update has missed is newer, and wins.
 
-FLUSHDB hides values whose stamps are not above its own. If the wall clock went back between two runs, its
-stamp may lie below stored ones, and it would answer OK and hide nothing. So it mints above this bound, or
-says why it cannot. The bound is in the engine's system table, and raised a little ahead before the write that
-needs it: in the same log, in the same order.
+``StampBound``: FLUSHDB hides the values whose timestamps are not above its own. If the wall clock went back
+across a restart, its timestamp could lie below stored ones, and it would answer OK and hide nothing. So it
+takes a timestamp above this bound, or fails with the reason. The bound is stored in the engine's system
+table. It is raised a little ahead, before the write that needs it, so the log has both in that order.
 
 This module is compiled (``stamps.pxd``).
 """
@@ -20,22 +20,22 @@ from sadik.ids import STAMP_LOGIC_BITS, stamp_ms
 from sadik.storage.engine import Engine
 
 GAP: Final = 256
-"""The stamps that stay free below each batch of writes, for the backdated updates of other nodes."""
+"""The number of timestamps left unused below each batch of writes, for other nodes' backdated updates."""
 _NAME = b"stamp-bound"
-# The compiled module holds these copies in C variables, which need no lookup.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _LOGIC_BITS: Final = STAMP_LOGIC_BITS
 _STAMP_MAX: Final = STAMP_MAX
 
 
 class Backdating:
-    """Says how far back an update may be dated.
+    """Limits how far back an update's timestamp may lie.
 
-    An update must stay above each write that some replicas have forgotten, because another replica may still
-    have it. So nodes forget only what is older than ``earliest``.
+    An update must stay above each write that some replicas have purged, because another replica may still
+    have that write, which would hide the update. So nodes purge only what is older than ``earliest``.
 
     Attributes:
-        reach_ms: The age of the oldest write that may still be under way.
-        evicted: The tombstones of evicted keys may be forgotten up to this stamp.
+        reach_ms: The maximum age of a write that is still in flight, and so the most that is backdated.
+        evicted: The tombstones of evicted keys may be purged up to this timestamp.
     """
 
     def __init__(self, reach_ms: int) -> None:
@@ -43,28 +43,31 @@ class Backdating:
         self.evicted = 0
 
     def earliest(self, now_ms: int, horizon: int, is_cache: bool) -> int:
-        """The least stamp of an update that runs now."""
-        forgotten = max(horizon, self.evicted) if is_cache else horizon
+        """Return the lowest timestamp that an update may get if it runs now."""
+        purged = max(horizon, self.evicted) if is_cache else horizon
         oldest_ms = max(0, now_ms - self.reach_ms)
-        return max(oldest_ms << _LOGIC_BITS, min(forgotten, _STAMP_MAX - 1) + 1)
+        return max(oldest_ms << _LOGIC_BITS, min(purged, _STAMP_MAX - 1) + 1)
 
     def kept_until_ms(self, stamp: int) -> int:
-        """The time from which no update can get a stamp below this one. An update may itself be under way."""
+        """Return the wall clock time from which no update below this timestamp can still arrive.
+
+        That takes twice ``reach_ms``, because a backdated update may itself be in flight.
+        """
         return stamp_ms(stamp) + 2 * self.reach_ms
 
 
 class StampBound:
-    """Stores an upper bound of this node's stamps, ahead of the writes.
+    """Persists an upper bound of this node's timestamps, ahead of the writes.
 
     Attributes:
-        at_start: Greater than every stamp that earlier runs have minted; 0 on a new directory.
+        at_start: Greater than every timestamp issued before this start; 0 on a new directory.
         stamp: The stored bound.
     """
 
     def __init__(self, engine: Engine, hybrid: HybridClock, clock_offset_max_ms: int) -> None:
         self._engine = engine
         self._hybrid = hybrid
-        # Less ahead than a stamp may be, so that a flush right after a restart can mint above it.
+        # Stay within the allowed clock offset, so that a flush right after a restart can exceed the bound.
         self._ahead = (clock_offset_max_ms << STAMP_LOGIC_BITS) * 4 // 5
         self._margin = (clock_offset_max_ms << STAMP_LOGIC_BITS) // 10
         self.at_start = next(
@@ -74,19 +77,19 @@ class StampBound:
 
     @property
     def written(self) -> int:
-        """A timestamp above all writes of all runs, which is tighter than the bound; 0 without writes."""
+        """A timestamp above all writes so far, which is tighter than the stored bound; 0 without writes."""
         return min(self.stamp, max(self.at_start, self._hybrid.last + 1))
 
     def cover(self, stamp: int) -> None:
         """Raise the stored bound above ``stamp`` if necessary.
 
-        The bound stays below what may be minted now: else restarts with a flush each would drive stamps away
-        from the wall clock.
+        The bound stays below the greatest timestamp that may be issued now. Otherwise a sequence of restarts,
+        each with a flush, would drive the timestamps away from the wall clock.
 
-        Cost: a comparison; a few small records a second while there are writes.
+        Cost: one comparison, and a few small records per second while there are writes.
 
         Raises:
-            StorageError: The engine does not take it; the write must not happen either.
+            StorageError: The engine has rejected the bound, so the write must not happen either.
         """
         if stamp < self.stamp:
             return

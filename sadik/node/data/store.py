@@ -1,7 +1,8 @@
-"""A node's own data as records and single version sets.
+"""``Store``: the local replica, with access to single records and version sets.
 
-``Store`` has all partitions of this node in one engine. An operation finds its partition by its digest alone.
-The class knows buckets, stamps and the actor, but no clients, peers or quorums.
+It extends ``BatchStore`` for transactions, repair and garbage collection. All partitions of this node share
+one engine, and a record's digest alone determines its partition. The store knows buckets, timestamps and the
+actor ID, but nothing about clients, peers or quorums.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from sadik.node.ranges import range_of
 from sadik.storage.engine import ERROR, STORED, VALUE_BYTES_MAX, Engine, Entry, by_space
 
 Address = tuple[bytes, ...]
-"""Bucket and key; for an element of the key also its kind (``typed``) with its name."""
+"""(bucket, key) for a key. An element has a third item: its kind byte (``typed``) followed by its name."""
 
 BucketAddress = tuple[Bucket, *tuple[bytes, ...]]
 """An address that has the ``Bucket`` object in place of the bucket's name."""
@@ -36,15 +37,18 @@ _PAGE_BYTES = 4 * 1024 * 1024
 
 
 class Store(BatchStore):
-    """Version sets over an engine: batches (``BatchStore``), records and single sets.
+    """The version sets of the local replica, on top of a storage engine.
 
     Attributes:
-        horizon: No other node can hold a value below this stamp that this node lacks.
-        proven: Every replica durably has every write below this stamp, and no older copy can arrive.
-        census: Set while tombstones are purged without some absent members.
-        on_removed: Gets the digests of removed records.
-        on_ended: Gets the digests of the keys whose collections a merge has ended, or has perhaps revived.
-        on_gap: Called with the bucket if a merge revives a collection whose elements may be removed here.
+        horizon: No other node can hold a value below this timestamp that this node lacks, so older tombstones
+            and clock entries may be purged.
+        proven: The result of the last purge proof (``node/purging``). Every replica durably has every write
+            below this timestamp, and no older copy can arrive.
+        census: Set while tombstones are purged without some absent members (``census.py``).
+        on_removed: Called with the digests of removed records.
+        on_ended: Called with the digests of keys whose collections a merge has hidden, or may have revived.
+        on_gap: Called with the bucket's name if a merge revives a collection whose elements this node may
+            already have removed.
     """
 
     def __init__(
@@ -73,20 +77,20 @@ class Store(BatchStore):
 
     @property
     def proven_max(self) -> int:
-        """The stamp below which some tombstones may be purged."""
+        """The timestamp below which at least the tombstones outside the census may be purged."""
         return self.proven if self.census is None else self.census.proven
 
     def proven_for(self, record: Record) -> int:
-        """The stamp below which the tombstones of a record may be purged."""
+        """Return the timestamp below which the tombstones of a record may be purged."""
         return 0 if self.is_in_census(record) else self.proven_max
 
     def is_in_census(self, record: Record) -> bool:
         return self.census is not None and self.census.has(record.digest, record.name)
 
-    # Version sets from other nodes, and for them.
+    # Version sets, for replication and repair.
 
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
-        """Report the collections that a merge has ended or brought back (``BatchStore``)."""
+        """Report the collections that a merge has hidden or revived (a hook of ``BatchStore``)."""
         due = memoryview(batch.due).cast("q")[: batch.count].tolist()
         for i in [i for i, due_ms in enumerate(due) if due_ms == 0]:
             self.on_gap(self.buckets.of(batch.name(i)).name)
@@ -94,7 +98,10 @@ class Store(BatchStore):
             self.on_ended(ended)
 
     def note_hinted(self, names: Iterable[bytes]) -> None:
-        """Report the keys of hinted elements. A fallback never learns that their collection was deleted."""
+        """Report the keys of elements that hints have delivered, because their collections may be deleted.
+
+        A fallback never learns of such a delete.
+        """
         if keys := {name[:end]: None for name in names if (end := key_bytes(name)) < len(name)}:
             self.on_ended([digest_in(self.buckets.of(key), key) for key in keys])
 
@@ -110,59 +117,59 @@ class Store(BatchStore):
         Args:
             bytes_max: Fewer sets come back if all would take more bytes, but at least one.
         """
-        found: list[bytes | None] = []
-        while len(found) < len(digests):
-            rest = digests[len(found) :]
+        version_sets: list[bytes | None] = []
+        while len(version_sets) < len(digests):
+            rest = digests[len(version_sets) :]
             stored = self.engine.read_batch(
                 len(rest), b"".join(rest), self.read_bytes_max if bytes_max is None else bytes_max
             )
             offsets = memoryview(stored.offsets).cast("q")
             for index in range(stored.taken):
                 if stored.status[index] == ERROR:
-                    found.append(None)
+                    version_sets.append(None)
                 elif stored.status[index] == STORED:
-                    found.append(bytes(stored.data[offsets[index] : offsets[index + 1]]))
+                    version_sets.append(bytes(stored.data[offsets[index] : offsets[index + 1]]))
                 else:
-                    found.append(b"")
+                    version_sets.append(b"")
             if bytes_max is not None:
                 break
         self.check_losses()
-        return found
+        return version_sets
 
     # Records, for commands that need the old value.
 
     def records(self, addresses: Iterable[BucketAddress]) -> dict[Address, Record]:
-        """Records by address, read in one batch. The key of each element is read, too.
+        """Read records by address in one batch. ``addresses`` must include the key of each element.
 
         Raises:
             InvalidRequest: A key of more than 65535 bytes.
             LimitReached: The stored bytes together exceed the read limit. An address counts each time that it
-                is named, because one MGET can name the same megabyte a thousand times.
+                occurs, because one MGET can name the same megabyte a thousand times.
         """
-        found: dict[Address, HashedKey] = {}
+        hashed_keys: dict[Address, HashedKey] = {}
         repeats: list[Address] = []
-        for bucket, *place in addresses:
-            address = (bucket.name, *place)
-            if address in found:
+        for bucket, *key_parts in addresses:
+            address = (bucket.name, *key_parts)
+            if address in hashed_keys:
                 repeats.append(address)
             else:
-                found[address] = HashedKey.of(bucket, *place)
-        if not found:
+                hashed_keys[address] = HashedKey.of(bucket, *key_parts)
+        if not hashed_keys:
             return {}
-        stored = self._read(len(found), b"".join(named.digest for named in found.values()))
-        if stored.taken < len(found):
+        stored = self._read(len(hashed_keys), b"".join(named.digest for named in hashed_keys.values()))
+        if stored.taken < len(hashed_keys):
             raise self.too_much()
         offsets = memoryview(stored.offsets).cast("q")
         records: dict[Address, Record] = {}
-        for index, (address, named) in enumerate(found.items()):
+        for index, (address, named) in enumerate(hashed_keys.items()):
             base = (
                 bytes(stored.data[offsets[index] : offsets[index + 1]])
                 if stored.status[index] == STORED
                 else b""
             )
-            shown = versions.keep_newest(base) if named.bucket.properties.lww else base
+            visible = versions.keep_newest(base) if named.bucket.properties.lww else base
             readable = stored.status[index] != ERROR
-            record = records[address] = self.record_of(named, shown, base=base, readable=readable)
+            record = records[address] = self.record_of(named, visible, base=base, readable=readable)
             if len(address) > 2:
                 record.element_kind = address[2][0]
         for address, record in records.items():
@@ -175,7 +182,7 @@ class Store(BatchStore):
         return records
 
     def record_of(self, named: HashedKey, stored: bytes, *, base: bytes, readable: bool = True) -> Record:
-        """A record of an address whose set is known. ``base`` is the set that the engine holds."""
+        """Build a record from a known version set. ``base`` is the version set that the engine holds."""
         record = Record(
             bucket=named.bucket.name,
             key=named.key,
@@ -200,7 +207,7 @@ class Store(BatchStore):
         return self.observer.has_elements(record, self.buckets.get(record.bucket), self.clock)
 
     def too_much(self, bytes_max: int = 0) -> LimitReached:
-        """The refusal of a request whose keys hold more than a limit, by default ``read_bytes_max``."""
+        """Return the error for a request whose keys exceed a size limit, by default ``read_bytes_max``."""
         limit = bytes_max or self.read_bytes_max
         return LimitReached(f"the keys of this request hold more than {limit} bytes; ask for fewer at once")
 
@@ -217,19 +224,19 @@ class Store(BatchStore):
         """Remove records that have no value left. After a ``StorageError`` none is removed."""
         if not entries:
             return
-        gone, groups = [entry.digest for entry in entries], by_space(entries)
+        digests, groups = [entry.digest for entry in entries], by_space(entries)
         removals = [
-            self.trees.prepare_removal(self.buckets.of(some[0].name).properties.n, *fingerprints_of(some))
-            for some in groups.values()
+            self.trees.prepare_removal(self.buckets.of(group[0].name).properties.n, *fingerprints_of(group))
+            for group in groups.values()
             if self.trees is not None
         ]
         if has_listeners := self.changes.has_listeners:
-            self.changes.prepare(None, gone)
-        self.engine.remove_many(gone)
+            self.changes.prepare(None, digests)
+        self.engine.remove_many(digests)
         if has_listeners:
             self.changes.tell(None)
-        self.observer.remove(gone)
-        self.on_removed(gone)
+        self.observer.remove(digests)
+        self.on_removed(digests)
         for entry in entries:
             if not entry.space & ELEMENTS:
                 self.observer.forget_empty(entry.digest)
@@ -243,7 +250,7 @@ class Store(BatchStore):
         self.on_removed(digests)
 
     def remove_records(self, n: Copies, digests: Sequence[bytes], fingerprints: Buffer) -> None:
-        """Remove records from the engine, the observer and the trees, without telling other listeners."""
+        """Remove records from the engine, the observer and the trees, without notifying other listeners."""
         subtract = self.trees and self.trees.prepare_removal(n, b"".join(digests), fingerprints)
         self.engine.remove_many(digests)
         self.observer.remove(digests)

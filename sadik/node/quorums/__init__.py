@@ -1,1 +1,1 @@
-"""The quorums of requests: their sizes, their replicas, and the staleness that they allow."""
+"""Quorums: their sizes (R and W), the replicas that form them, and the staleness that they allow."""

@@ -1,4 +1,4 @@
-"""Options of one request, by RESP and HTTP alike: quorum sizes, deadline, time to live."""
+"""Per-request options, shared by RESP and HTTP: quorum sizes, timeout and TTL."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _QUORUM_CODES: Final[tuple[Any, ...]] = (None, "local", "each", *range(253))
 
 @dataclass(frozen=True, slots=True)
 class RequestOptions:
-    """The options of a request. None stands for the bucket's property, and then for the default.
+    """The options of a request. None selects the bucket's property, or else the default.
 
     Attributes:
-        r, w: Replies needed by a read, acknowledgements needed by a write; or in which sites these must be
-            (``names.py``).
-        pr, pw: The number of these that must come from primaries.
-        timeout_ms: Length of time after which the answer is "unknown".
-        ttl_ms: Time to live of the value written.
+        r, w: The replies that a read needs, and the acknowledgements that a write needs. Each is a number, or
+            a site quorum: ``local`` or ``each`` (``buckets/quorum_names.py``).
+        pr, pw: How many of these must come from primaries.
+        timeout_ms: The time after which the request fails. The outcome of a write is then unknown.
+        ttl_ms: The TTL of the written value.
     """
 
     r: Quorum | None = None
@@ -45,14 +45,14 @@ class RequestOptions:
             if isinstance(number, int) and not 0 <= number <= _TTL_MS_MAX:
                 raise InvalidRequest(f"options must be 0 to {_TTL_MS_MAX}, not {number}")
 
-    def over(self, others: RequestOptions) -> RequestOptions:
-        """These options, with the quorums of ``others`` in the place of missing ones."""
+    def over(self, defaults: RequestOptions) -> RequestOptions:
+        """Return these options, with each unset quorum taken from ``defaults``."""
         return replace(
             self,
-            r=self.r or others.r,
-            w=self.w or others.w,
-            pr=self.pr or others.pr,
-            pw=self.pw or others.pw,
+            r=self.r or defaults.r,
+            w=self.w or defaults.w,
+            pr=self.pr or defaults.pr,
+            pw=self.pw or defaults.pw,
         )
 
     def packed(self) -> bytes:
@@ -66,21 +66,21 @@ def unpack_quorums(packed: bytes) -> RequestOptions:
 
 
 def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:
-    """Options from (name, text) pairs: numbers, or ``local`` and ``each`` for ``r`` and ``w``; in any case.
+    """Parse (name, text) pairs, ignoring case. Values are numbers; ``r`` and ``w`` also take site quorums.
 
     Raises:
         InvalidRequest: An unknown or repeated name, or a number that is not positive or out of range.
     """
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, text in pairs:
-        # A client may send a name of megabytes, and no option has more than 40 characters.
+        # Truncate first: a client may send a name of megabytes, and no option has over 40 characters.
         lower = name[:40].lower()
         if lower not in _NAMES:
             raise InvalidRequest(f"unknown option {name[:40]!r}; options are {', '.join(_NAMES)}")
-        if lower in found:
+        if lower in values:
             raise InvalidRequest(f"option {lower} is given twice")
         if (by_site := _BY_SITE.get((lower, text[:40].lower()))) is not None:
-            found[lower] = by_site
+            values[lower] = by_site
             continue
         if not (text.isascii() and text.isdigit()) or len(text) > 15:
             others = ", local or each" if lower in ("r", "w") else ""
@@ -88,11 +88,11 @@ def parse_options(pairs: Iterable[tuple[str, str]]) -> RequestOptions:
         number = int(text)
         if number < 1 or number > _TTL_MS_MAX:
             raise InvalidRequest(f"option {lower} must be 1 to {_TTL_MS_MAX}, not {number}")
-        found[lower] = number
-    return RequestOptions(**found)
+        values[lower] = number
+    return RequestOptions(**values)
 
 
 DEFAULT = RequestOptions()
-"""The options of a request that names none."""
+"""The options of a request that specifies none."""
 ANY_ORDER = RequestOptions()
-"""Default options for a batch whose operations on different keys need no order. Compared by identity."""
+"""Default options that mark a batch in which different keys need no ordering. Compared by identity."""

@@ -1,9 +1,11 @@
 """Replica selection: which nodes serve a partition, and in which order (Dynamo 4.5, 4.6).
 
-The inputs are a bucket's ``Targets``, which include each node's site and link state, the nodes to avoid, and
-a policy's ranking. Nodes are numbered as in the view. A table has one row per partition.
+These are pure functions, which ``coordinator/routing.py`` and the background protocols call. Their inputs are
+a bucket's ``Targets`` (its preference lists, and each node's site and link state), the nodes to avoid, and a
+policy's ranking. Nodes are numbered as in the view, and ``NOBODY`` stands for no node. Sites are numbered by
+distance, so this node's site is 0. A table has one row per partition.
 
-| question | function |
+| decision | function |
 |---|---|
 | Which node is asked in the place of each primary? | ``reachable`` |
 | Which node coordinates reads and blind writes? | ``coordinators``; for handlers ``command_replica`` |
@@ -47,9 +49,12 @@ _LAST: Final = 1 << 20
 """A cost above the rank of any site."""
 
 Share = tuple[int, int, int, int, bytes]
-"""The operations of a batch for one node (``quorum.Tally.ask``)."""
+"""The operations of a batch for one node: (kind, node, replaced primary or -1, replica sets, indices).
+
+See ``quorum.Tally.ask``.
+"""
 Relayed = tuple[Share, bytes]
-"""A share that a relay passes on, and the places of its sets in the relay's packet."""
+"""A share that a relay forwards, and the positions of its version sets in the relay's packet."""
 
 _reachable: WeakKeyDictionary[Targets, Order] = WeakKeyDictionary()
 _coordinators: WeakKeyDictionary[Targets, Numbers] = WeakKeyDictionary()
@@ -60,7 +65,7 @@ def mask_of(nodes: Sequence[NodeId], subset: Collection[NodeId]) -> Mask:
 
 
 def sites_of(targets: Targets, numbers: Numbers) -> Integers:
-    """Return the site of each node in a table; -1 for NOBODY."""
+    """Return the site of each node in a table, and -1 for ``NOBODY``."""
     return np.array([*targets.sites, -1], dtype=np.int64)[np.minimum(numbers, len(targets.sites))]
 
 
@@ -73,7 +78,7 @@ def live_primaries(targets: Targets, partition: int) -> list[int]:
 
 
 def reachable(targets: Targets) -> Order:
-    """Return a cached table like ``primaries``, with a fallback or NOBODY for each primary that is down."""
+    """Return ``primaries`` with each down node replaced by its fallback or ``NOBODY``. This is cached."""
     table = _reachable.get(targets)
     if table is None:
         live = np.array(targets.up, dtype=np.bool_)
@@ -96,7 +101,7 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
     """
     n = table.shape[1]
     rows = np.flatnonzero((table == NOBODY).any(axis=1))
-    asked, owners, fallbacks = table[rows], order[rows, :n], order[rows, n:]
+    asked, primaries, fallbacks = table[rows], order[rows, :n], order[rows, n:]
     is_free = live[fallbacks]
     has_primary = (asked != NOBODY).any(axis=1)
     for rule in ("there", "here", "anywhere") if site_of.any() else ("anywhere",):
@@ -105,13 +110,13 @@ def _assign_fallbacks(table: Order, order: Order, live: Mask, site_of: Integers,
             if not is_missing.any():
                 break
             fallback = fallbacks[:, column]
-            for place in range(n):
-                eligible = is_missing[:, place] & is_free[:, column]
+            for position in range(n):
+                eligible = is_missing[:, position] & is_free[:, column]
                 if rule == "there":
-                    eligible &= site_of[owners[:, place]] == site_of[fallback]
+                    eligible &= site_of[primaries[:, position]] == site_of[fallback]
                 elif rule == "here":
                     eligible &= has_primary & (site_of[fallback] == (site_of[me] if me >= 0 else -1))
-                asked[eligible, place] = fallback[eligible]
+                asked[eligible, position] = fallback[eligible]
                 is_free[eligible, column] = False
     table[rows] = asked
 
@@ -125,15 +130,15 @@ def coordinators(
     ranking: Sequence[NodeId] = (),
     sites: Integers | None = None,
 ) -> Numbers:
-    """Return the coordinator of each partition's reads and blind writes, or NOBODY.
+    """Return the coordinator of each partition's reads and blind writes, or ``NOBODY``.
 
     That is this node if it is a primary, or else the nearest live primary. If all primaries are down, it is
     this node if it is a fallback, or else the first fallback.
 
     Args:
         avoided: Nodes that coordinate only if no other live primary can.
-        ranking: Nodes in a policy's order. It decides only among equally near primaries, because the
-            coordinator's site determines a ``local`` quorum.
+        ranking: Nodes in a policy's order of preference. It decides only among equally near primaries,
+            because the coordinator's site determines a ``local`` quorum.
         sites: The site that serves each partition. Its primaries come first, even avoided ones.
     """
     chosen = _coordinators.get(targets)
@@ -165,10 +170,11 @@ def _nearest(
     otherwise: Numbers,
     sites: Integers | None,
 ) -> Numbers:
-    """Choose among the live primaries: this process, another one of this node, and then by site.
+    """Choose the nearest live primary: this process, then another process of this node, then by site.
 
-    The ranking breaks ties, and then the cyclic order after this node. So by default each node forwards to
-    few others.
+    Ties are broken by the ranking, and then by the cyclic order of node numbers after this node. So by
+    default each node forwards to only a few others. Partitions without an eligible primary keep
+    ``otherwise``.
     """
     nodes, me = targets.nodes, targets.me
     own = node_of(nodes[me]) if me >= 0 else None
@@ -181,8 +187,8 @@ def _nearest(
     eligible = [number for number, node in enumerate(nodes) if targets.up[number] and node not in avoided]
     scores = np.zeros(len(nodes), dtype=np.int64)
     scores[sorted(eligible, key=cost)] = np.arange(len(eligible), 0, -1)
-    is_there = True if sites is None else sites_of(targets, targets.primaries) == sites[:, None]
-    return _best(targets.primaries, scores[targets.primaries] * is_there, otherwise)
+    is_in_site = True if sites is None else sites_of(targets, targets.primaries) == sites[:, None]
+    return _best(targets.primaries, scores[targets.primaries] * is_in_site, otherwise)
 
 
 def _best(candidates: Order, scores: Integers | Mask, otherwise: Numbers) -> Numbers:
@@ -198,11 +204,12 @@ def command_replica(
     avoided: Collection[NodeId],
     site: int | None = None,
 ) -> int:
-    """Return the node for a command outside the fast path that any replica may run, or NOBODY.
+    """Return the node for a slow-path command that any replica may run, or ``NOBODY``.
 
     This node comes first, and then the first live primary in the nearest site.
 
     Args:
+        refusers, avoided: Nodes that are chosen only if no other primary is live.
         site: The site that serves the partition, if the bucket has one.
     """
     nodes, live = targets.nodes, live_primaries(targets, partition)
@@ -211,7 +218,7 @@ def command_replica(
     live = [number for number in live if targets.sites[number] == site] or live
     for excluded in (refusers, avoided):
         live = [number for number in live if nodes[number] not in excluded] or live
-    return min(live, key=lambda one: (one != targets.me, targets.sites[one]))
+    return min(live, key=lambda candidate: (candidate != targets.me, targets.sites[candidate]))
 
 
 def client_replicas(
@@ -223,10 +230,10 @@ def client_replicas(
         first: The coordinator of each partition's updates.
         sites: The only site that may be contacted for each partition.
     """
-    is_fit = (np.array(targets.up, dtype=np.bool_) & ~mask_of(targets.nodes, avoided))[targets.primaries]
+    is_usable = (np.array(targets.up, dtype=np.bool_) & ~mask_of(targets.nodes, avoided))[targets.primaries]
     if sites is not None:
-        is_fit &= sites_of(targets, targets.primaries) == sites[:, None]
-    rows = zip(targets.primaries.tolist(), is_fit.tolist(), first.tolist(), strict=True)
+        is_usable &= sites_of(targets, targets.primaries) == sites[:, None]
+    rows = zip(targets.primaries.tolist(), is_usable.tolist(), first.tolist(), strict=True)
     return [sorted(compress(row, fits), key=coordinator.__ne__) for row, fits, coordinator in rows]
 
 
@@ -237,8 +244,9 @@ class LocalQuorums(NamedTuple):
     """The ``local`` quorum of each partition. The masks have a column for each primary.
 
     Attributes:
-        group: The primaries whose majorities intersect: those of the serving site, and the witness.
-        voters: The places of ``reachable`` whose replies count.
+        group: The primaries among which any two quorums intersect: those of the serving site, and the witness
+            (see ``local_quorums``).
+        voters: The entries of ``reachable`` whose replies count.
         needs: The number of replies needed.
         is_sloppy: Too few of the group are up, so other nodes vote in their place.
     """
@@ -249,7 +257,7 @@ class LocalQuorums(NamedTuple):
     is_sloppy: Mask
 
     def packed(self) -> bytes:
-        """The form that ``quorum.Table`` takes."""
+        """Encode the quorums for ``quorum.Table``: a bit mask of voters and a count for each partition."""
         bits = (self.voters << np.arange(self.voters.shape[1])).sum(axis=1)
         return np.stack([bits, self.needs], axis=1).astype(np.uint16).tobytes()
 
@@ -270,19 +278,22 @@ def local_quorums(
         refilling: Nodes that have lost their data. They vote only if the site needs them.
     """
     primaries, asked = targets.primaries, reachable(targets)
-    is_there = sites_of(targets, primaries) == sites[:, None]
-    copies, is_primary = is_there.sum(axis=1), asked == primaries
+    is_in_site = sites_of(targets, primaries) == sites[:, None]
+    copies, is_primary = is_in_site.sum(axis=1), asked == primaries
     needs = copies // 2 + 1
     if not targets.n:
-        return LocalQuorums(is_there, is_there, needs, needs > 0)
-    distances = np.where(is_there, _LAST, np.array(ranks or targets.sites)[primaries])
+        return LocalQuorums(is_in_site, is_in_site, needs, needs > 0)
+    distances = np.where(is_in_site, _LAST, np.array(ranks or targets.sites)[primaries])
     is_nearest = np.arange(targets.n) == distances.argmin(axis=1)[:, None]
-    group = is_there | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
-    is_complete = is_there & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
-    is_spared = is_there & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
+    group = is_in_site | (is_nearest & ((sites == 0) & (copies % 2 == 0) & (copies > 0))[:, None])
+    is_complete = is_in_site & is_primary & ~mask_of(targets.nodes, refilling)[primaries]
+    is_spared = is_in_site & ~is_complete & (is_complete.sum(axis=1) >= needs)[:, None]
     answering = sites_of(targets, asked)
+    # Rank the possible voters: 0 for a live member of the group, 1 if it is refilling and not needed, 2 for a
+    # fallback in the site, then remote primaries by distance, then other fallbacks. All nodes that cost no
+    # more than the ``needs``-th cheapest one vote.
     costs = np.select(
-        [asked == NOBODY, group & is_primary, is_primary, is_there & (answering == sites[:, None])],
+        [asked == NOBODY, group & is_primary, is_primary, is_in_site & (answering == sites[:, None])],
         [2 * _LAST, is_spared.astype(np.int64), 3 + answering, 2],
         _LAST + answering,
     )
@@ -297,9 +308,9 @@ def joint_quorums(
     stale: Collection[NodeId],
     voters: Collection[NodeId],
 ) -> LocalQuorums:
-    """Extend the quorums to all voting primaries, in the partitions whose first site has only stale ones.
+    """Widen quorums to all voting primaries, where the first site with voters has only stale primaries.
 
-    Both that site and its stand-in may have acknowledged writes that the other lacks.
+    That site and its fallback site may each have acknowledged writes that the other lacks.
     """
     is_voting = mask_of(targets.nodes, voters)[targets.primaries]
     costs = np.where(is_voting, np.array(ranks)[targets.primaries], _LAST)
@@ -308,7 +319,7 @@ def joint_quorums(
 
 
 def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId], rows: Mask) -> LocalQuorums:
-    """Extend the quorums of some partitions to all voting primaries, unless these are too few."""
+    """Widen the quorums of the partitions in ``rows`` to all voting primaries, unless these are too few."""
     is_voting = mask_of(targets.nodes, voters)[targets.primaries]
     counts = is_voting.sum(axis=1)
     is_joint = rows & (counts >= local.needs)
@@ -319,7 +330,10 @@ def all_voters(targets: Targets, local: LocalQuorums, voters: Collection[NodeId]
 
 
 def is_stand_in(targets: Targets, local: LocalQuorums, sites: Integers, ranks: Sequence[int]) -> Mask:
-    """Return a mask of the partitions whose quorum need not intersect the quorums of their first site."""
+    """Return a mask of the partitions whose quorum may not intersect the quorums of their first site.
+
+    That is the case if a fallback site serves the partition, or if its quorum is sloppy.
+    """
     costs = np.array(ranks)[targets.primaries]
     first = np.take_along_axis(targets.primaries, costs.argmin(axis=1)[:, None], axis=1)[:, 0]
     is_elsewhere: Mask = sites_of(targets, first) != sites
@@ -331,14 +345,18 @@ def nearest_quorums(targets: Targets) -> LocalQuorums:
     return local_quorums(targets, sites_of(targets, coordinators(targets)))
 
 
-def sites_with_quorum(some: Sequence[_Site], primaries: Sequence[_Site]) -> set[_Site]:
-    """Return the sites for which some primaries may be a ``local`` quorum. Both are given by their sites."""
+def sites_with_quorum(responding: Sequence[_Site], primaries: Sequence[_Site]) -> set[_Site]:
+    """Return the sites in which a subset of a partition's primaries may form a ``local`` quorum.
+
+    Args:
+        responding, primaries: The site of each primary in the subset, and of each primary of the partition.
+    """
 
     def votes(site: _Site) -> int:
-        has_witness = primaries.count(site) % 2 == 0 and some.count(site) < len(some)
-        return some.count(site) + has_witness
+        has_witness = primaries.count(site) % 2 == 0 and responding.count(site) < len(responding)
+        return responding.count(site) + has_witness
 
-    return {site for site in some if votes(site) > primaries.count(site) // 2}
+    return {site for site in responding if votes(site) > primaries.count(site) // 2}
 
 
 def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) -> Mask:
@@ -347,11 +365,11 @@ def lacks_quorum(targets: Targets, need: int, *, with_fallbacks: bool = True) ->
     is_counted = asked != NOBODY if with_fallbacks else asked == targets.primaries
     lacking: Mask
     if need == quorum.EACH:
-        held, answering = sites_of(targets, targets.primaries), sites_of(targets, asked)
-        lacking = np.zeros(len(held), dtype=np.bool_)
+        primary_sites, answering = sites_of(targets, targets.primaries), sites_of(targets, asked)
+        lacking = np.zeros(len(primary_sites), dtype=np.bool_)
         for site in {*targets.sites}:
-            copies = (held == site).sum(axis=1)
-            live = (is_counted & (held == site) & (answering == site)).sum(axis=1)
+            copies = (primary_sites == site).sum(axis=1)
+            live = (is_counted & (primary_sites == site) & (answering == site)).sum(axis=1)
             lacking |= live < copies // 2 + (copies > 0)
     else:
         lacking = is_counted.sum(axis=1) < (nearest_quorums(targets).needs if need == quorum.LOCAL else need)
@@ -395,15 +413,18 @@ def comparison_quorum(
     return need, tuple([targets.nodes[number] for number in others if targets.me in live])
 
 
-# Updates. All nodes must agree on their coordinator, so distance and policies play no part.
+# Updates (read-modify-writes). All nodes must agree on their coordinator, so distance and policies play no
+# part.
 
 
 def serving_primaries(candidates: Order, ranks: Integers, is_running: Mask, handicaps: Integers) -> Mask:
-    """Return a mask of each row's candidates in one site: the first with a running one of least handicap.
+    """Return a mask of each row's candidates that are in its serving site.
+
+    That is the best-ranked site among the running candidates with the lowest handicap.
 
     Args:
         ranks: The rank of each node's site.
-        handicaps: 0 for each fit node, 1 for a stale one, and 2 for an unfit one.
+        handicaps: 0 for each healthy node, 1 for a stale one, and 2 for one that is unfit to coordinate.
     """
     costs = np.where(is_running, ranks + _LAST * handicaps, 3 * _LAST)[candidates]
     first = np.take_along_axis(candidates, costs.argmin(axis=1)[:, None], axis=1)
@@ -436,7 +457,7 @@ def update_coordinators(
 def update_relay(
     targets: Targets, links: Mask, coordinator: int, avoided: Collection[NodeId] = (), *, within_site: bool
 ) -> int:
-    """Return a peer with a link to a coordinator that this node cannot reach, or NOBODY."""
+    """Return a peer that has a link to a coordinator which this node cannot reach, or ``NOBODY``."""
     peers = np.flatnonzero(
         links[coordinator] & targets.up & ~(within_site & np.array(targets.sites, np.bool_))
     )
@@ -447,39 +468,47 @@ def update_relay(
 
 
 def by_relay(shares: Sequence[Share], sites: Sequence[int]) -> tuple[list[Share], dict[int, list[Relayed]]]:
-    """Split shares into direct ones and relayed ones. The latter are keyed by their relay's index.
+    """Plan cross-site write relaying, so that each version set is sent to a remote site only once.
+
+    A write for a remote replica is relayed if an earlier direct share for the same site already contains it
+    (``coordinator/relays.py``).
 
     Args:
         sites: The site of each node, by its number. Nodes with site 0 get their shares directly.
+    Returns:
+        The direct shares, and the relayed shares by the index of their relay among the direct ones.
     """
     direct: list[Share] = []
-    passed: dict[int, list[Relayed]] = {}
-    # By site: the places of the shares so far.
-    there: dict[int, list[int]] = {}
-    for what, number, owner, sets, index in shares:
-        if what == quorum.WRITE and sites[number]:
-            left = np.frombuffer(index, np.int32)
-            for place in there.get(sites[number], ()):
-                common, places, _ = np.intersect1d(
-                    np.frombuffer(direct[place][4], np.int32), left, assume_unique=True, return_indices=True
+    relayed: dict[int, list[Relayed]] = {}
+    # By site, the indices in ``direct`` of the write shares so far.
+    direct_by_site: dict[int, list[int]] = {}
+    for share_kind, number, owner, sets, index in shares:
+        if share_kind == quorum.WRITE and sites[number]:
+            remaining = np.frombuffer(index, np.int32)
+            for relay in direct_by_site.get(sites[number], ()):
+                common, positions, _ = np.intersect1d(
+                    np.frombuffer(direct[relay][4], np.int32),
+                    remaining,
+                    assume_unique=True,
+                    return_indices=True,
                 )
-                if len(common) and direct[place][1] != number:
-                    share = (what, number, owner, sets, common.tobytes())
-                    passed.setdefault(place, []).append((share, places.astype(np.int32).tobytes()))
-                    left = np.setdiff1d(left, common, assume_unique=True)
-            if not len(left):
+                if len(common) and direct[relay][1] != number:
+                    share = (share_kind, number, owner, sets, common.tobytes())
+                    relayed.setdefault(relay, []).append((share, positions.astype(np.int32).tobytes()))
+                    remaining = np.setdiff1d(remaining, common, assume_unique=True)
+            if not len(remaining):
                 continue
-            index = left.tobytes()
-            there.setdefault(sites[number], []).append(len(direct))
-        direct.append((what, number, owner, sets, index))
-    return direct, passed
+            index = remaining.tobytes()
+            direct_by_site.setdefault(sites[number], []).append(len(direct))
+        direct.append((share_kind, number, owner, sets, index))
+    return direct, relayed
 
 
 def is_first_of_site(targets: Targets, number: int) -> Mask:
     """Return a mask of the partitions in which a node is the first live primary of its site."""
-    is_there = (np.array(targets.sites) == targets.sites[number]) & targets.up
-    nobody = np.full(len(targets.primaries), NOBODY, dtype=np.uint16)
-    is_first: Mask = _best(targets.primaries, is_there[targets.primaries], nobody) == number
+    is_in_site = (np.array(targets.sites) == targets.sites[number]) & targets.up
+    no_node = np.full(len(targets.primaries), NOBODY, dtype=np.uint16)
+    is_first: Mask = _best(targets.primaries, is_in_site[targets.primaries], no_node) == number
     return is_first
 
 
@@ -487,7 +516,7 @@ def is_first_of_site(targets: Targets, number: int) -> Mask:
 
 
 def listers(targets: Targets, avoided: Collection[NodeId] = ()) -> Numbers:
-    """Return the primary that lists the keys of each partition, or NOBODY. A fallback lacks most keys."""
+    """Return the primary that lists each partition's keys, or ``NOBODY``. A fallback lacks most keys."""
     return np.where(targets.live_primaries, coordinators(targets, avoided), np.uint16(NOBODY))
 
 
@@ -505,7 +534,14 @@ def copy_sources(
     loads: dict[NodeId, list[int]] = {}
     for partition, nodes in replicas.items():
         if usable := [node for node in nodes if is_usable(node)]:
-            source = min(usable, key=lambda one: (node_of(one) != own, sites[one], len(loads.get(one, ()))))
+            source = min(
+                usable,
+                key=lambda candidate: (
+                    node_of(candidate) != own,
+                    sites[candidate],
+                    len(loads.get(candidate, ())),
+                ),
+            )
             loads.setdefault(source, []).append(partition)
     return loads
 
@@ -516,10 +552,15 @@ def first_at_new_site(
     new: Mapping[int, Sequence[NodeId]],
     zones: Mapping[NodeId, str],
 ) -> dict[int, NodeId]:
-    """Return the other new replica that fetches a partition first, for each one that this site lacks.
+    """For the partitions that are new to this site, return the replica that copies them across sites.
 
-    It is the first by name, so no two nodes wait for each other.
+    Partitions for which that is this node are omitted. The first replica by name is chosen, so no two nodes
+    wait for each other.
     """
-    lacking = [one for one, nodes in old.items() if all(zones[node] != zones[me] for node in nodes)]
-    firsts = {one: min(node for node in new[one] if zones[node] == zones[me]) for one in lacking}
+    lacking = [
+        partition for partition, nodes in old.items() if all(zones[node] != zones[me] for node in nodes)
+    ]
+    firsts = {
+        partition: min(node for node in new[partition] if zones[node] == zones[me]) for partition in lacking
+    }
     return {partition: node for partition, node in firsts.items() if node != me}

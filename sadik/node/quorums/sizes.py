@@ -1,6 +1,6 @@
-"""Quorums of a request: how many replies it needs, and from whom.
+"""Quorum sizes: how many replies a request needs (R, W), and how many from primaries (PR, PW).
 
-Quorums of sites are numbers below 0 here (``kernels.quorum``).
+The site quorums ``local`` and ``each`` are negative numbers here (``quorum.LOCAL`` and ``quorum.EACH``).
 """
 
 from __future__ import annotations
@@ -24,33 +24,36 @@ class QuorumSizes(NamedTuple):
 
     @property
     def write(self) -> int:
-        """The fewest replicas that have an acknowledged write."""
+        """The minimum number of replicas that have an acknowledged write."""
         return max(self.w, self.pw, 1)
 
     def needs_write_back(self, n: int) -> bool:
-        """True if reads must see every acknowledged write, although two read quorums may be disjoint."""
+        """Return True if a read must write its result back, so that later reads cannot return older data.
+
+        That is so if reads see every acknowledged write, although two read quorums may be disjoint.
+        """
         if self.r == quorum.LOCAL:
             return n > 1 and self.w in (quorum.EACH, n)
         return 0 < 2 * self.r <= n and (self.w == quorum.EACH or n < self.r + self.w)
 
 
 def quorum_sizes_of(properties: BucketProperties, options: RequestOptions | None, n: int) -> QuorumSizes:
-    """The replies that a request on a bucket waits for; never more than the ``n`` replicas in effect.
+    """Resolve the quorum sizes of a request, capped at the ``n`` replicas in effect.
 
-    An option of the request comes first, then the bucket's property, then the majority of ``n``. While the
-    bucket's N falls, its properties are those of the lower N. They do not count for the replicas of the
-    higher one. An exact bucket always needs a majority of its primaries.
+    The request's option takes precedence, then the bucket's property, then a majority of ``n``. While the
+    bucket's N is being lowered, its R and W belong to the lower N, so they are ignored for the replicas of
+    the higher N. A strongly consistent bucket always needs a majority of its primaries.
     """
     majority = n // 2 + 1
     if properties.consistent:
         return QuorumSizes(majority, majority, majority, majority)
     if n > count_of(properties.n):
         properties = BucketProperties(n=n, pr=properties.pr, pw=properties.pw)
-    asked = options or DEFAULT
-    pr = properties.pr if asked.pr is None else asked.pr
-    pw = properties.pw if asked.pw is None else asked.pw
-    r: Quorum = asked.r or properties.r or majority
-    w: Quorum = asked.w or properties.w or majority
+    requested = options or DEFAULT
+    pr = properties.pr if requested.pr is None else requested.pr
+    pw = properties.pw if requested.pw is None else requested.pw
+    r: Quorum = requested.r or properties.r or majority
+    w: Quorum = requested.w or properties.w or majority
     return QuorumSizes(
         min(r, n) if isinstance(r, int) else OF_SITES[r],
         min(w, n) if isinstance(w, int) else OF_SITES[w],

@@ -1,14 +1,17 @@
-"""Predicts latency and staleness of each quorum, by the times that replicas have taken.
+"""Predicts the latency and staleness of each quorum configuration from measured replica latencies.
 
-The model follows Bailis et al. ("Probabilistically Bounded Staleness", VLDB 2012). In this store the
-coordinator is one of the N replicas, chosen at random. So its copy is written at once, and counts when its
-disk has it. A read asks the coordinator's copy without a message. A read that begins t after the end of a
-write is stale if the write had reached none of the first R replicas that answer. A read's message takes half
-of its round trip. A write reaches a replica after the write's own measured time, less the disk and the way
-back. So writes that wait in queues of a busy node are late in the model, too.
+The model follows Bailis et al. ("Probabilistically Bounded Staleness", VLDB 2012), with these assumptions:
 
-A lattice takes the place of random numbers. A few thousand points are exact to a thousandth, and give the
-same result each time.
+- The coordinator is one of the N replicas, chosen at random. Its copy is written immediately, and counts
+  towards W once it is on disk. A read of its copy takes no time.
+- A read that begins a time t after a write has returned is stale if the write had reached none of the first R
+  replicas that respond.
+- A read request takes half of its round trip to reach a replica.
+- A write reaches a replica after its measured latency, minus the fsync and the return trip. So writes that
+  wait in the queues of a busy node are late in the model, too.
+
+A quasi-Monte Carlo lattice replaces random sampling. A few thousand points are accurate to a thousandth, and
+give the same result each time.
 """
 
 from __future__ import annotations
@@ -30,11 +33,11 @@ _MINUTE_NS: Final = 60_000_000_000
 
 
 class TimeHistogram(NamedTuple):
-    """A histogram of times.
+    """A latency histogram.
 
     Attributes:
-        bounds: Upper bounds in seconds, ascending.
-        counts: One for each, and a last one for everything above.
+        bounds: The upper bound of each histogram bucket in seconds, ascending.
+        counts: The samples in each histogram bucket, followed by those above the last bound.
     """
 
     bounds: Sequence[float]
@@ -44,12 +47,12 @@ class TimeHistogram(NamedTuple):
         """The time at each quantile in [0, 1). Times are log-uniform within a bucket of the histogram."""
         edges = np.log([self.bounds[0] / 2, *self.bounds, 2 * self.bounds[-1]])
         below = np.concatenate(([0], np.cumsum(self.counts)))
-        found: Times = 1000 * np.exp(np.interp(chances * below[-1], below, edges))
-        return found
+        times: Times = 1000 * np.exp(np.interp(chances * below[-1], below, edges))
+        return times
 
 
 class LastHour:
-    """The growth of some counters in the last hour, to a minute; since the start in a node's first hour."""
+    """The increase of some counters over the last hour (or since the start), at a resolution of a minute."""
 
     def __init__(self, counters: Callable[[], Sequence[int]]) -> None:
         self._counters = counters
@@ -66,19 +69,19 @@ class LastHour:
             samples.popleft()
 
     def growth(self) -> list[int]:
-        """The growth of each counter in the last hour."""
+        """Return the increase of each counter in the last hour."""
         now = self._counters()
         before = self._samples[0][1] if self._samples else [0] * len(now)
         return [count - earlier for count, earlier in zip(now, before, strict=True)]
 
 
 class QuorumPrediction(NamedTuple):
-    """Latency and staleness of one quorum.
+    """The predicted latency and staleness for one pair of R and W.
 
     Attributes:
-        read_p999_ms, write_p999_ms: 99.9 % of the requests take no longer.
+        read_p999_ms, write_p999_ms: The 99.9th percentile of the latency.
         t_visibility_999_ms: The time after a write from which 99.9 % of the reads see it.
-        fresh: The fraction of reads that see the write, at each requested time.
+        fresh: The fraction of reads that see the write, at each of the requested times.
     """
 
     r: int
@@ -95,26 +98,28 @@ def predict(
     """Predict the latency and staleness for every R and W from 1 to N.
 
     Args:
-        taken: The times by operation, from ``sadik_replica_seconds``. "read" and "write" have at least one
-            time. "disk" has none if the coordinator does not wait for its disk.
+        taken: The latency histograms by operation, from ``sadik_replica_seconds``. "read" and "write" need at
+            least one sample. "disk" is empty if the coordinator does not wait for fsync.
+        times_ms: The times after a write at which ``fresh`` is evaluated.
+        points: The number of simulated pairs of a write and a read.
     """
     reads, writes, disks = (taken[operation] for operation in OPERATIONS)
-    chances = _lattice(3 * n + 2, points)
-    back = reads.times_ms(chances[:n]) / 2
-    written = np.maximum(writes.times_ms(chances[:n]), back)
-    synced = disks.times_ms(chances[n : 2 * n]) if sum(disks.counts) else 0
-    there = np.maximum(written - synced - back, back)
-    read = reads.times_ms(chances[2 * n : 3 * n])
-    there[0] = 0
-    written[0] = disks.times_ms(chances[-2]) if sum(disks.counts) else 0
-    read[(chances[-1] * n).astype(np.int64), np.arange(points)] = 0
+    quantiles = _lattice(3 * n + 2, points)
+    return_trip = reads.times_ms(quantiles[:n]) / 2
+    written = np.maximum(writes.times_ms(quantiles[:n]), return_trip)
+    synced = disks.times_ms(quantiles[n : 2 * n]) if sum(disks.counts) else 0
+    arrival = np.maximum(written - synced - return_trip, return_trip)
+    read = reads.times_ms(quantiles[2 * n : 3 * n])
+    arrival[0] = 0
+    written[0] = disks.times_ms(quantiles[-2]) if sum(disks.counts) else 0
+    read[(quantiles[-1] * n).astype(np.int64), np.arange(points)] = 0
     first = np.argsort(read, axis=0, kind="stable")
-    seen = np.minimum.accumulate(np.take_along_axis(there - read / 2, first, axis=0), axis=0)
+    seen = np.minimum.accumulate(np.take_along_axis(arrival - read / 2, first, axis=0), axis=0)
     read.sort(axis=0)
     written.sort(axis=0)
     waits = seen[:, np.newaxis] - written[np.newaxis]
-    for figures in (read, written, waits):
-        figures.sort(axis=-1)
+    for samples in (read, written, waits):
+        samples.sort(axis=-1)
     last = int(points * (1 - _TAIL))
     return [
         QuorumPrediction(
@@ -141,6 +146,6 @@ def _lattice(rows: int, points: int) -> Times:
     for _ in range(40):
         root = (1 + root) ** (1 / (rows + 1))
     steps = np.power(root, -np.arange(1.0, rows + 1))
-    found = ((0.5 + np.outer(steps, np.arange(1, points + 1))) % 1).astype(np.float64)
-    found.flags.writeable = False
-    return found
+    lattice = ((0.5 + np.outer(steps, np.arange(1, points + 1))) % 1).astype(np.float64)
+    lattice.flags.writeable = False
+    return lattice

@@ -1,1 +1,1 @@
-"""The replica side of reads and writes."""
+"""The replica side of the quorum protocol: it serves the reads and writes of other coordinators."""

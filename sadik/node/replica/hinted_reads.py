@@ -1,4 +1,7 @@
-"""Answers the reads of other coordinators at a fallback, which keeps version sets as hints."""
+"""Serves READS at a fallback, whose copy of a key includes the version sets that it stores as hints.
+
+``service.py`` uses this instead of ``Store.compare`` if any of the keys may have such a hint.
+"""
 
 from __future__ import annotations
 
@@ -13,31 +16,32 @@ from sadik.storage.engine import DIGEST_BYTES
 def compare_with_hints(
     store: Store, hints: HintStore, digests: bytearray, fingerprints: bytearray
 ) -> replica.Compared:
-    """Compare with the merge of the stored sets and those that this node keeps for others.
+    """Compare a coordinator's fingerprints with the local version sets, each merged with its hints.
 
-    A hint beside an unreadable record is sent, but is no vote, because the record may be newer. Reads
-    beyond the read limit get the status UNREADABLE, too.
+    If the local record is unreadable, its hint is still returned, but with the status UNREADABLE. It must not
+    count towards the quorum, because the record may be newer. Reads beyond the read limit get that status,
+    too.
     """
     keys = [bytes(digests[at : at + DIGEST_BYTES]) for at in range(0, len(digests), DIGEST_BYTES)]
-    theirs = np.frombuffer(fingerprints, np.uint64).tolist()
+    expected = np.frombuffer(fingerprints, np.uint64).tolist()
     limit = store.read_bytes_max
     status, sets, lengths = bytearray(), bytearray(), []
     while len(status) < len(keys) and len(sets) < limit:
         rest = keys[len(status) :]
         stored = store.sets(rest, limit)
         hinted = hints.sets_for(rest[: len(stored)], limit)
-        for key, mine, kept, wanted in zip(rest, stored, hinted, theirs[len(status) :], strict=False):
-            held = versions.merge(mine or b"", kept)
-            is_same = versions.fingerprint(key, held) == wanted
-            if mine is None:
+        for key, local, hint, fingerprint in zip(rest, stored, hinted, expected[len(status) :], strict=False):
+            merged = versions.merge(local or b"", hint)
+            is_same = versions.fingerprint(key, merged) == fingerprint
+            if local is None:
                 status.append(replica.UNREADABLE)
             else:
                 status.append(replica.SAME if is_same else replica.DIFFERENT)
             if is_same:
-                held = b""
-            sets += held
-            lengths.append(len(held))
-    left = len(keys) - len(status)
-    status += bytes((replica.UNREADABLE,)) * left
-    offsets = np.concatenate(([0], np.cumsum(lengths + [0] * left, dtype=np.int64)))
+                merged = b""
+            sets += merged
+            lengths.append(len(merged))
+    unread = len(keys) - len(status)
+    status += bytes((replica.UNREADABLE,)) * unread
+    offsets = np.concatenate(([0], np.cumsum(lengths + [0] * unread, dtype=np.int64)))
     return replica.Compared(status, sets, bytearray(offsets.astype(np.int64).tobytes()))
