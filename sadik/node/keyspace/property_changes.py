@@ -1,4 +1,9 @@
-"""Changes the replicas, quorums and home of a bucket, without losing sight of an acknowledged write."""
+"""Changes a bucket's properties, such as N, quorums and home site, without hiding acknowledged writes.
+
+Most changes only update the gossiped metadata. A new N first commits a layout that rebalances the bucket. A
+new home, or a switch to or from local quorums, first pauses the writes until all sites have them
+(``pauses.py``).
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ class PropertyChanges:
     """Checks and stores new properties of buckets.
 
     Args:
-        has_keys: Gives a true value if any node has a key of a bucket.
+        has_keys: Returns a true value if any node has a key of a bucket.
     """
 
     def __init__(
@@ -98,14 +103,14 @@ class PropertyChanges:
             self._members.check_level(levels.HOMES, "buckets with a home")
 
     def _check_sites(self, bucket: bytes, copies: Copies) -> None:
-        """Raise ``InvalidRequest`` for copies in a site without nodes, or only in sites that come or go."""
+        """Refuse an N with replicas in a site without nodes, or only on joining or leaving nodes."""
         if isinstance(copies, int):
             return
         layout = self._members.view.layout
-        there = set(layout.zones.values())
+        existing = set(layout.zones.values())
         for site in sites_of(copies):
-            if site not in there:
-                names = ", ".join(sorted(there - {""})) or "none: start nodes with --zone"
+            if site not in existing:
+                names = ", ".join(sorted(existing - {""})) or "none: start nodes with --zone"
                 raise InvalidRequest(f"no node of the layout is in zone {site}; there are {names}")
         if not all(order_by(layout, copies, then=then)[1] for then in (False, True)):
             raise InvalidRequest(
@@ -115,7 +120,7 @@ class PropertyChanges:
 
     @asynccontextmanager
     async def _resizing(self, bucket: Bucket, n: Copies) -> AsyncIterator[bool]:
-        """Change N before the other properties. A failure of the block then says that N has changed."""
+        """Change N, then run the block. If the block fails, the error says that N has changed."""
         is_resized = await self._resize(bucket, n)
         try:
             yield is_resized
@@ -129,12 +134,12 @@ class PropertyChanges:
     async def _resize(self, bucket: Bucket, n: Copies) -> bool:
         """Commit a layout that copies the bucket's keys to ``n`` replicas. Returns False if none move."""
         layout, name = self._members.view.layout, bucket.name
-        changing = {one.bucket: one.after for one in layout.resized}
+        changing = {resized.bucket: resized.after for resized in layout.resized}
         if changing.get(name, n) != n:
             raise InvalidRequest(f"n of this bucket is becoming {changing[name]}: wait until that is done")
         if name in changing or n == bucket.properties.n:
             return False
-        before, after = (order_by(layout, one) for one in (bucket.properties.n, n))
+        before, after = (order_by(layout, copies) for copies in (bucket.properties.n, n))
         # A rebalancing copies buckets by their N, so N must not change while it moves this one.
         is_moving = bool(changing_partitions(layout, CopiesChange(n, bucket.properties.n)))
         is_same = before[0] is after[0] and before[1] == after[1] and not is_moving
@@ -154,7 +159,9 @@ class PropertyChanges:
         async with AsyncExitStack() as stack:
             if home != (before.home or None) and bucket.stored and "local" in (before.w, after.w):
                 zones = members.view.layout.zones
-                serving = [one for one in (members.me, *members.linked()) if home in (None, zones.get(one))]
+                serving = [
+                    node for node in (members.me, *members.linked()) if home in (None, zones.get(node))
+                ]
                 await stack.enter_async_context(self._pauses.replicated(PauseRequest(bucket.name), serving))
             elif switches and len(members.view.site_names) > 1:
                 # A site that is being cut off must be able to switch, to keep serving.

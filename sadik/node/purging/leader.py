@@ -1,19 +1,37 @@
-"""Proves again and again that every replica has every write below a stamp, and that no older copy exists.
+"""The tombstone purging protocol, and its leader.
 
-The connected member with the least name leads. A proof needs all connected members, so it needs no election.
-Each step begins when all of them have done the step before it:
+**Purpose.** A tombstone may be purged only when no copy of the value that it deletes can reappear. A *proof*
+establishes that every replica has every write below some timestamp, and that no older copy exists in any
+message or hint. Proofs run continuously. The connected member with the lowest name leads them. A proof needs
+all connected members, so it needs no election.
 
-    DRAIN     every write that was made before the stamp has reached one of its replicas
-    COMPARE   it has reached all of them
+**Messages** (``messages.py``). The leader sends each member (``participant.py``) a PROOF call that names a
+step, and repeats it until the member reports the step done.
+
+**States.** A series of proofs opens with SUSPEND, which stops purging and collects each member's *epoch*, and
+GIVE_BACK, which hands off the keys of which a member is not a replica. Each proof then has these steps, with
+these guarantees::
+
+    DRAIN     every write made before the timestamp has reached one of its replicas
+    COMPARE   anti-entropy has brought it to all of them
     DRAIN     no message and no hint has a value that such a write has replaced
-    RECORD    no power cut can undo this, and an older copy of a disk can be recognised
-    FORGET    tombstones below the stamp go
+    RECORD    the proof is on disk: no power failure undoes this, and an old disk copy is recognisable
+    FORGET    the tombstones below the timestamp are purged
 
-While members are absent, the proof is partial, and has three more steps before RECORD:
+While members are absent, the proof is *partial* (``partial.py``), and has three more steps before RECORD::
 
     CENSUS    the records that absent members may hold are known, and keep their tombstones
-    DISCARD   no hint for these members has a value that another tombstone replaces
-    DRAIN     neither has a message
+    DISCARD   no hint for these members has a value that any other tombstone replaces
+    DRAIN     no message has such a value either
+
+**Invariants.**
+
+* A step begins only when all members have finished the previous one. In particular, no member purges before
+  all have stored the proof.
+* The timestamp is taken from the slowest member's clock before the first DRAIN, minus a margin, so no later
+  write falls below it.
+* Any event that could undo a step, such as a restart, a link change, rebalancing, a restore or data loss,
+  changes a member's epoch. The leader then starts again from SUSPEND.
 
 The models in ``tests/node/purging`` show why the steps are needed.
 """
@@ -46,15 +64,15 @@ Replies = dict[NodeId, ProofReply]
 
 
 class ProofLeader(BackgroundWorker):
-    """Leads the proofs while this node has the least name of the connected members.
+    """Leads the proofs while this node has the lowest name of the connected members.
 
     Args:
-        margin_ms: How far the stamp of a new write may lie behind the slowest clock.
+        margin_ms: How far the timestamp of a new write may lie behind the slowest clock.
 
     Attributes:
-        pause_s: The time before each attempt, and between RECORD and FORGET. So the copies of a backup fit
-            together if all were made within this time.
-        waits: The last reason why the present proof was held up, or empty.
+        pause_s: The wait before each attempt, and between RECORD and FORGET. The nodes' copies in a backup
+            are therefore consistent with each other if all were made within this time.
+        waits: The last reason why the current proof was delayed, or empty.
     """
 
     def __init__(self, members: Membership, participant: ProofParticipant, margin_ms: int) -> None:
@@ -80,7 +98,7 @@ class ProofLeader(BackgroundWorker):
             await self._wait(self.pause_s, reason)
 
     async def _prove(self, nodes: list[NodeId]) -> None:
-        """Make one proof after the other. Raises SadikError when something disturbs a member."""
+        """Run proofs among ``nodes`` until a member fails or changes its epoch, which raises."""
         is_partial, cluster = {*nodes} != self._members.present(), self._participant.cluster()
         if is_partial:
             self._members.check_level(levels.ABSENCES, "proofs", among=nodes)
@@ -107,12 +125,14 @@ class ProofLeader(BackgroundWorker):
             self.waits, self._waited_s = "", 0.0
 
     async def _drain(self) -> Replies:
-        # A message of the first pass may become a hint or another message at a member that is done already.
+        # Drain twice, because a message of the first pass may cause a hint or another message at a member
+        # that has already finished.
         await self._step(ProofStep.DRAIN)
         await self._step(ProofStep.DRAIN)
         return await self._step(ProofStep.REPORT)
 
     async def _compare(self, replies: Replies) -> Replies:
+        """Wait for as many anti-entropy rounds at every member as a write needs to reach all replicas."""
         for _ in range(max(reply.hops for reply in replies.values())):
             await self._step(ProofStep.COMPARE, {node: reply.rounds for node, reply in replies.items()})
             replies = await self._step(ProofStep.REPORT)
@@ -121,7 +141,7 @@ class ProofLeader(BackgroundWorker):
     async def _step(
         self, step: ProofStep, after: Mapping[NodeId, int] | None = None, proof: Proof = NO_PROOF
     ) -> Replies:
-        """Return once all members have done a step."""
+        """Poll all members until each has finished a step, and return their replies."""
         directories = [reply.directory for reply in self._first.values() if step == ProofStep.FORGET]
         requests = {
             node: ProofRequest(step, first.epoch, after[node] if after else 0, proof, directories)

@@ -1,4 +1,7 @@
-"""The payloads of PROOF calls. The leader sends a step until the member's answer says that it is done."""
+"""The payloads of PROOF calls, the messages of tombstone purging. ``leader.py`` describes the protocol.
+
+The leader repeats a request until the member's reply says that the step is done.
+"""
 
 from __future__ import annotations
 
@@ -21,29 +24,31 @@ class ProofStep(IntEnum):
     REPORT = 0
     """Report the member's state, and do nothing else."""
     SUSPEND = 1
-    """Forget nothing more until a new proof is complete."""
+    """Purge no more tombstones until a new proof is complete."""
     DRAIN = 2
     """Wait until earlier requests have ended, their messages have arrived, and all hints are delivered."""
     GIVE_BACK = 3
-    """Remove all keys of which the member is no replica."""
+    """Hand off and remove all keys of which the member is not a replica."""
     COMPARE = 4
-    """Complete a round of exchange with a greater number than ``after``."""
+    """Complete an anti-entropy round with a greater number than ``after``."""
     RECORD = 5
-    """Remove the values that had ended at the time ``after``. Then sync, and store the proof."""
+    """Remove the values deleted or expired at the time ``after``. Then sync, and store the proof."""
     FORGET = 6
-    """Forget the deletes below the stamp of the proof."""
+    """Purge the tombstones below the proof's timestamp."""
     CENSUS = 7
-    """Take the census unless there is one, and remove the values that had ended at the time ``after``."""
+    """Take the census if there is none, and remove the values deleted or expired at the time ``after``."""
     DISCARD = 8
     """Remove the hints for absent members that the proof makes obsolete."""
     CHECK = 9
-    """Tell a fallback which of its ``hints`` are obsolete. This is part of the fallback's DISCARD."""
+    """Sent by a fallback during its DISCARD: asks a primary which of ``hints`` are obsolete."""
 
 
 class ProofRequest(Packed, frozen=True):
     """A step for one member. A member in another epoch does no step but SUSPEND and CHECK.
 
     Attributes:
+        epoch: The member's epoch in its reply to SUSPEND.
+        after: A round number in COMPARE, and a Unix time in ms in RECORD and CENSUS.
         directories: In FORGET, the ids of the data directories that have stored the proof.
     """
 
@@ -62,8 +67,8 @@ class ProofReply(Packed, frozen=True):
         waits: The reason why the step is not done, or empty.
         epoch: Changes with every event that may undo an earlier step, such as a restart.
         cluster: A digest of the layout, of the members' names, and of those that are absent.
-        rounds: The number of the last round of exchange that the member has begun.
-        hops: The rounds that a write may need from one replica to all others.
+        rounds: The number of the last anti-entropy round that the member has begun.
+        hops: The number of rounds that a write may need to get from one replica to all others.
         recorded: The number of the last proof that the member has stored.
         lost_ms: The last time at which the member may have lost data; 0 for never.
         evicted: In the reply to SUSPEND, the member's ``EvictionTombstones.forgotten``.
