@@ -1,17 +1,17 @@
 """Assigns partitions to nodes for the placement ``balanced``. Every node computes the same assignment.
 
 This is Dynamo's third strategy (6.2), extended by replicas, hosts, zones and capacities. It moves little
-data. ``AssignmentTable`` is the table of partitions and their replicas, on which the assignment is made in
-four steps:
+data. ``placements/balanced.py`` and ``placements/copysets.py`` call it. ``AssignmentTable`` has a row for
+each of the Q partitions and a slot for each replica, and is filled in four steps:
 
-1. Replicas stay where the old layout has them.
-2. A replica without a node goes to the node that is furthest behind its share (``shares.py``).
-3. Nodes above their share give replicas to nodes below it. Where a node cannot give one directly, it gives
-   one through others, along the shortest chain in which each node can give a replica to the next. Such a
-   chain is an augmenting path of a flow. Garage solves the whole assignment as one flow; the result here is
-   nearly as good, and takes a fraction of the time.
-4. The replicas of each partition are put in order, so that each node is the first replica, the second replica
-   and so on in its share of the partitions.
+1. Replicas stay where the old layout has them, as far as hosts and zones allow (``keep``, ``prune``).
+2. A replica without a node goes to the node that is furthest below its share (``fill``, ``shares.py``).
+3. Nodes above their share give replicas to nodes below it (``relieve``). Where a node cannot give one
+   directly, it gives one through others, along the shortest chain in which each node can give a replica to
+   the next (``exchange``). Such a chain is an augmenting path of a flow. Garage solves the whole assignment
+   as one flow; the result here is nearly as good, and takes a fraction of the time.
+4. The replicas of each partition are ordered, so that each node is the first replica, the second replica and
+   so on in its share of the partitions (``put_in_order``).
 
 Ties are broken by hashes of partition and node, so that all nodes give and take alike.
 """
@@ -44,10 +44,11 @@ def place(
     *,
     before: tuple[Sequence[NodeId], npt.NDArray[np.uint16]] | None = None,
 ) -> npt.NDArray[np.uint16]:
-    """Nodes of each partition: numbers of ``nodes``, uint16, shape (partitions, min(replicas, len(nodes))).
+    """Return each partition's nodes as indices of ``nodes``.
 
-    A partition's replicas are on distinct nodes, and as evenly spread over hosts, then over zones, as there
-    are any. Within that each node holds its share by capacity, and is first in its share, give or take two.
+    The result is uint16, shape (partitions, min(replicas, len(nodes))). A partition's replicas are on
+    distinct nodes, and spread as evenly as possible over hosts, then over zones. Within these limits each
+    node holds its share by capacity, and is the first replica in its share, give or take two.
 
     Args:
         nodes: Sorted by name, at least one.
@@ -70,15 +71,15 @@ def renumbered(
 def place_from(nodes: Sequence[LayoutNode], kept: Matrix, width: int) -> npt.NDArray[np.uint16]:
     """Assign partitions like ``place``, starting from the result of ``renumbered``. Needs ``width`` nodes."""
     partitions = len(kept)
-    board = AssignmentTable(nodes, partitions, width)
-    board.keep(kept)
-    board.due = np.array(fair_shares(nodes, partitions, board.bounds, board.load.tolist()), dtype=np.int64)
-    board.prune()
-    board.fill()
-    board.relieve()
-    board.exchange()
-    put_in_order(board.rows, board.scores, board.shuffled, len(nodes))
-    return board.rows.astype(np.uint16)
+    table = AssignmentTable(nodes, partitions, width)
+    table.keep(kept)
+    table.due = np.array(fair_shares(nodes, partitions, table.bounds, table.load.tolist()), dtype=np.int64)
+    table.prune()
+    table.fill()
+    table.relieve()
+    table.exchange()
+    put_in_order(table.rows, table.scores, table.shuffled, len(nodes))
+    return table.rows.astype(np.uint16)
 
 
 class AssignmentTable:
@@ -88,10 +89,10 @@ class AssignmentTable:
         rows: Node of each replica or ``FREE``, shape (Q, width); its order is kept.
         holds: True where a node has a replica of a partition, shape (Q, nodes).
         hosts, zones: Replicas of a partition in each group, shapes (Q, hosts) and (Q, zones).
-        load, due: Replicas a node has and should have.
+        load, due: The number of replicas that each node has, and should have.
         scores: A pseudo-random number for each partition and node, uint64.
         salt: A pseudo-random number for each partition that depends on the set of nodes, uint64.
-        shuffled: The partitions in the order of their salt: two changes in a row must not pick the same ones.
+        shuffled: The partitions in the order of their salt, so that successive changes pick different ones.
     """
 
     def __init__(self, nodes: Sequence[LayoutNode], partitions: int, width: int) -> None:
@@ -112,7 +113,7 @@ class AssignmentTable:
         """Start from an old assignment, which may have unassigned replicas or another width."""
         width = self.rows.shape[1]
         if kept.shape[1] > width:
-            # There are fewer nodes than replicas now: all that are left fit, after free places are closed up.
+            # There are now fewer nodes than replicas. The remaining ones fit once the free slots go last.
             kept = np.take_along_axis(kept, np.argsort(kept == FREE, axis=1, kind="stable"), axis=1)[
                 :, :width
             ]
@@ -128,15 +129,15 @@ class AssignmentTable:
         """Assign one replica of a partition to a node, or to ``FREE``."""
         old = int(self.rows[partition, slot])
         self.rows[partition, slot] = node
-        for one, step in ((old, -1), (node, 1)):
-            if one != FREE:
-                self.holds[partition, one] = step > 0
-                self.hosts[partition, self.bounds.host_of[one]] += step
-                self.zones[partition, self.bounds.zone_of[one]] += step
-                self.load[one] += step
+        for changed, step in ((old, -1), (node, 1)):
+            if changed != FREE:
+                self.holds[partition, changed] = step > 0
+                self.hosts[partition, self.bounds.host_of[changed]] += step
+                self.zones[partition, self.bounds.zone_of[changed]] += step
+                self.load[changed] += step
 
     def turn(self, partition: int) -> Matrix:
-        """Rank of each node for the next replica of a partition: the least is first.
+        """Return each node's rank for the next replica of a partition. The lowest rank is preferred.
 
         The rank is the filled fraction of the node's share, plus a random fraction of one replica. Without
         the random part, nodes with equal shares would always meet in the same partitions.
@@ -148,17 +149,17 @@ class AssignmentTable:
         """Unassign the replicas that violate the bounds of hosts or zones."""
         for partition in np.nonzero(self._excess(slice(None)))[0].tolist():
             while (excess := self._excess_of(partition)) > 0:
-                turn = self.turn(partition)
+                ranks = self.turn(partition)
                 slots = [slot for slot, node in enumerate(self.rows[partition].tolist()) if node != FREE]
                 # Among equally good choices, remove the node that is furthest above its share.
-                slots.sort(key=lambda slot: -int(turn[self.rows[partition, slot]]))
+                slots.sort(key=lambda slot: -int(ranks[self.rows[partition, slot]]))
                 left = {slot: self._excess_without(partition, slot) for slot in slots}
                 best = min(slots, key=left.__getitem__)
                 assert left[best] < excess, "bounds can always be met"
                 self.put(partition, best, FREE)
 
     def _excess(self, partitions: slice) -> Matrix:
-        """Replicas of each partition that cannot stay, as far as one pass tells."""
+        """Estimate for each partition how many replicas must go to meet the host and zone bounds."""
         bounds = self.bounds
         zones = self.zones[partitions]
         _, lacking = bounds.lacking(self.hosts[partitions])
@@ -186,7 +187,7 @@ class AssignmentTable:
             if not open_rows[partition]:
                 continue
             slots = np.nonzero(self.rows[partition] == FREE)[0]
-            # The order is left to chance, too.
+            # Fill the slots in a pseudo-random order too.
             for slot in np.roll(slots, int(self.salt[partition]) % len(slots)).tolist():
                 self.put(partition, slot, self._next(partition, self._addable(partition)))
 
@@ -196,7 +197,7 @@ class AssignmentTable:
         return int(nodes[self.turn(partition)[nodes].argmin()])
 
     def _addable(self, partition: int) -> Mask:
-        """Nodes that may take a free place of a partition, so that the others can still be filled."""
+        """Return the nodes that may take a free slot of a partition, so that the rest can be filled."""
         free = int((self.rows[partition] == FREE).sum())
         addable = self.bounds.addable(self.hosts[partition], self.zones[partition], free)
         allowed: Mask = addable & ~self.holds[partition]
@@ -241,9 +242,8 @@ class AssignmentTable:
             found: Mask = np.count_nonzero(allowed, axis=0) > 0
             return found
 
-        # A chain is made of moves that were possible one by one; where one of them is in another's way, the
-        # rest of the chain waits for the next search. The count only keeps two such chains from undoing each
-        # other for ever.
+        # Each transfer in a chain was possible by itself. If one blocks another, the rest of the chain waits
+        # for the next search. The iteration limit only keeps two such chains from undoing each other forever.
         for _ in range(2 * int(np.maximum(self.load - self.due, 0).sum()) + len(self.names)):
             chain = shortest_chain(self.load > self.due, self.load < self.due, takers)
             for giver, taker in reversed(list(pairwise(chain))):

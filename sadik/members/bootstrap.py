@@ -1,8 +1,8 @@
 """Bootstrap: a new node asks its seeds for their cluster, and starts with their members and layout.
 
-A node with seeds and an empty directory has to join first. It asks the seeds for the facts of their cluster
-(JOIN), writes the facts into its identity record, and starts with the members and the layout that the answer
-has. The node is a member then. It holds no data until an administrator brings it into the layout.
+A node with seeds and an empty directory has to join first. It sends the seeds JOIN, writes the cluster's
+name, id and fixed properties from the answer into its identity record, and starts with the answer's members
+and layout. The node is then a member. It holds no data until an operator adds it to the layout.
 
 If no seed belongs to a cluster, **the first seed founds one, once every other seed has answered that it waits
 for the first seed**. All nodes may have the same list of seeds, and may start in any order. Each node waits
@@ -60,14 +60,15 @@ class NodeFacts:
     """Identity, labels and cluster of this node, fixed for one run.
 
     Attributes:
-        directory: The random id of the data directory. actor: The random id of this run.
+        directory: The random id of the data directory.
+        actor: The random id of this run.
         founder: Whether the node founded its cluster. A founder makes the first layout; any other node waits
             for it.
-        await_layout: Whether the first layout is empty until an administrator commits another one. Otherwise
-            the founder is in it.
+        await_layout: Whether the first layout is empty until an operator commits another one. Otherwise the
+            founder is in it.
         partitions, replicas, hash: Properties of the cluster. Only a founder uses ``replicas``.
-        host, zone, capacity: Present labels and weight. The layout has the ones that the node had when it was
-            brought in.
+        host, zone, capacity: The current labels and weight. The layout keeps those that the node had when it
+            was added.
         placement: The placement that the node's options name, if any. Only a founder uses it.
         shared: As ``Member.shared``.
     """
@@ -91,14 +92,14 @@ class NodeFacts:
 
 
 class JoinRequest(Packed, frozen=True):
-    """JOIN: a new node asks for the facts of the cluster, and tells its feature level."""
+    """JOIN: a new node asks for the cluster's metadata, and reports its feature level (``levels.py``)."""
 
     node: NodeId
     level: Unsigned = 0
 
 
 class JoinAnswer(Packed, frozen=True):
-    """Facts, members and layout of the cluster, as the seed knows them.
+    """The cluster's identity, properties, members and layout, as the seed knows them.
 
     Attributes:
         awaits: Sent by a seed that has no cluster either: the address of its own first seed, if it has found
@@ -147,26 +148,27 @@ def chosen_placement(config: NodeConfig) -> Placement | None:
     return Placement.chosen(config.placement, config.vnodes, config.parts.placements)
 
 
-def open_layout(facts: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
+def open_layout(node_info: NodeFacts, stored: Mapping[str, bytes]) -> LayoutState:
     """Load the stored layout, or make a founder's first one, or an empty one. Raises CorruptRecord."""
-    if facts.founder and facts.await_layout:
-        first = Layout.empty(facts.partitions, facts.replicas, version=1)
-    elif facts.founder:
-        alone = LayoutNode(facts.node, facts.host, facts.zone, facts.capacity)
-        first = Layout.founded(alone, facts.partitions, facts.replicas)
+    if node_info.founder and node_info.await_layout:
+        first = Layout.empty(node_info.partitions, node_info.replicas, version=1)
+    elif node_info.founder:
+        alone = LayoutNode(node_info.node, node_info.host, node_info.zone, node_info.capacity)
+        first = Layout.founded(alone, node_info.partitions, node_info.replicas)
     else:
-        first = Layout.empty(facts.partitions, facts.replicas)
-    if facts.founder:
-        first = replace(first, placement=facts.placement or BALANCED)
+        first = Layout.empty(node_info.partitions, node_info.replicas)
+    if node_info.founder:
+        first = replace(first, placement=node_info.placement or BALANCED)
     state = LayoutState(
-        Layout.empty(facts.partitions, facts.replicas) if LAYOUT in stored else first, facts.placements
+        Layout.empty(node_info.partitions, node_info.replicas) if LAYOUT in stored else first,
+        node_info.placements,
     )
     load_layout(state, stored)
-    if state.layout.version and facts.placement not in (None, state.layout.placement):
+    if state.layout.version and node_info.placement not in (None, state.layout.placement):
         log.warning(
             "the cluster's placement is %s, not %s: the options count only when a cluster is founded, "
             "and `sadik plan --placement` changes it",
-            *(state.layout.placement, facts.placement),
+            *(state.layout.placement, node_info.placement),
         )
     return state
 
@@ -196,7 +198,7 @@ def away_ms(stored: Mapping[str, bytes], me: NodeId, wall_ms: int) -> int:
 
 
 class SeedLinks(Links):
-    """The links of a joining node. They tell which node answers at each seed."""
+    """The links of a joining node, which also track which node answers at each seed's address."""
 
     def node_at(self, seed: Address) -> NodeId:
         """The node last found at a seed's address, which may be this node; ``""`` if none was found."""
@@ -239,7 +241,8 @@ async def join(
     entropy: Entropy,
     pause: Callable[[float], Awaitable[None]],
 ) -> JoinAnswer | frozenset[NodeId]:
-    """Ask the seeds for the facts of their cluster, until one knows them or this node has to found a cluster.
+    """Ask the seeds for their cluster, until one has a cluster or this node has to found one.
+
     Cancel the call to give up.
 
     Args:
@@ -248,12 +251,12 @@ async def join(
         own: Addresses of this node, which it may be unable to reach itself.
         pause: Waits some seconds (``asyncio.sleep``).
     Returns:
-        The facts of the cluster; or the other nodes that wait, if this node founds the cluster.
+        A seed's answer; or, if this node founds the cluster, the other nodes that wait for it.
     """
     joining = _Joining(me, transport, seeds, own)
     peers.admission = joining.admit
     peers.serve(Kind.JOIN, joining.answer)
-    attempt, told = 0, ""
+    attempt, logged = 0, ""
     while True:
         waiting: set[NodeId] = set()
         reasons: dict[NodeId, str] = {}
@@ -279,8 +282,8 @@ async def join(
             for seed in joining.awaited
         )
         is_due = attempt == PATIENT_ATTEMPTS or attempt % ATTEMPTS_PER_LOG_LINE == 0
-        if attempt >= QUIET_ATTEMPTS and (text != told or is_due):
-            told = text
+        if attempt >= QUIET_ATTEMPTS and (text != logged or is_due):
+            logged = text
             level = logging.WARNING if attempt >= PATIENT_ATTEMPTS else logging.INFO
             log.log(level, "no seed belongs to a cluster yet, and %s; this node waits for %s", RULE, text)
         await pause(jittered_ns(PAUSES.after(attempt), entropy) / 1e9)
@@ -317,7 +320,7 @@ class _Joining:
         return f"not reached: {reason}" if reason else "not reached"
 
     def admit(self, identity: Identity) -> str:
-        """Reason why a node that shakes hands is not let in, or ``""``."""
+        """Return why a peer's handshake is refused, or ``""``."""
         return f"duplicate: {self._me} is this node's own id" if identity.node == self._me else ""
 
     def answer(self, sender: NodeId, payload: bytes) -> bytes:

@@ -1,4 +1,9 @@
-"""Commits of the layout, which need the votes of a majority. The first process of a node votes for it."""
+"""Commits a new version of the layout, which needs the votes of a majority of the current layout's nodes.
+
+The committing node first sends VOTE to these nodes (``voting.py``). It then installs the layout, and gossips
+it until a majority knows it. The first process of a multi-process node votes for that node. ``staging.py``
+computes the layout, and ``node/rebalancing`` then moves the data.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +36,12 @@ class Commits:
 
     Args:
         may_found: Whether this node founded the cluster, and so commits the first layout.
-        spread: Keeps the state of the layout and tells others of it.
-        tell: Brings the state to one node; returns False if the node does not answer.
-        is_stored: This node has stored the state for its next start.
+        spread: Stores the layout state, and gossips it to some nodes.
+        tell: Gossips with one node; returns False if the node does not respond.
+        is_stored: Returns whether this node has stored the layout state for its next start.
     Attributes:
         takes_turns: A commit first needs the vote of the first live node. So programs that commit at all
-            nodes at once cannot split the votes, which would block them all until the votes expire.
+            nodes at once cannot divide the votes, which would block them all until the votes expire.
         check_resize: Gets the layout that a change of N would commit, and may refuse it with an exception.
     """
 
@@ -85,7 +90,7 @@ class Commits:
         return await self._publish(plan.before, self._state.committed(plan), force)
 
     async def take_back(self, force: bool = False) -> Layout:
-        """Return to the layout before the current one, whose data is still being copied.
+        """Revert to the previous layout, while the current one's data is still being copied.
 
         Raises:
             InvalidRequest: Nothing is being copied.
@@ -140,7 +145,7 @@ class Commits:
         return await self._publish(current, self._state.layout, False)
 
     async def _win_vote(self, version: int, before: Layout, force: bool) -> None:
-        """Return once a majority agrees that ``version`` takes the place of the layout before."""
+        """Return once a majority agrees that ``version`` replaces the layout ``before``."""
         request = VoteRequest(version, before.digest, self._state.export())
         live = [node for node in before.processes if node == self._me or self._peers.is_up(node)]
         if self.takes_turns and live and not force and (reason := await self._ask(live[0], request)):
@@ -171,8 +176,8 @@ class Commits:
         return layout
 
     async def _tell_majority(self, before: Layout, layout: Layout) -> None:
-        told = await _gather_staggered(self._tell(node) for node in before.processes if node != self._me)
-        known = sum(told) + (self._me in before.processes)
+        answered = await _gather_staggered(self._tell(node) for node in before.processes if node != self._me)
+        known = sum(answered) + (self._me in before.processes)
         current = self._state.layout
         is_lost = current.version < layout.version or (
             current.version == layout.version and current.target != layout.target
@@ -203,7 +208,7 @@ class Commits:
 async def _gather_staggered(calls: Iterable[Coroutine[Any, Any, _Result]]) -> list[_Result]:
     """Run calls concurrently, and return their results.
 
-    Each begins in a turn of its own, because a layout is long and may go to hundreds of nodes.
+    Each starts in its own turn of the event loop, because a layout is large and may go to hundreds of nodes.
     """
     begun = []
     async with asyncio.TaskGroup() as group:

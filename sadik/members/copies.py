@@ -1,7 +1,7 @@
-"""The number of copies that the keys of a bucket have: one number, or one for each site.
+"""``Copies``, a bucket's replication factor N: either one number, or a number for each site.
 
 A site is a zone of nodes. Copies by site are text such as ``ams=2,fra=2,nyc=1``. The sites are sorted, so
-that equal copies have the same text in properties, in messages, and as keys of trees.
+that equal copies have the same text in properties, in messages, and as keys of Merkle trees.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Orders sites by distance, which is the round trip of the links to them. A site is a zone."""
+"""Orders sites (zones) by distance, which is the median RTT of the links to them, for ``View.sites``."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from sadik.ids import NodeId
 from sadik.members.layout import Layout
 
 _FAR_NS: Final = 1 << 60
-"""Round trip to a site that no link leads to."""
+"""The RTT assumed for a site that no link leads to."""
 _HYSTERESIS: Final = 1.25
 
 
 def round_trips(links: Iterable[LinkStatistics], zones: Mapping[NodeId, str]) -> dict[str, float]:
     """Median round trip to each site that a link leads to, in nanoseconds."""
-    found: dict[str, list[int]] = {}
+    times_by_site: dict[str, list[int]] = {}
     for link in links:
         if link.up and link.round_trip_ns and link.node in zones:
-            found.setdefault(zones[link.node], []).append(link.round_trip_ns)
-    return {site: median(times) for site, times in found.items()}
+            times_by_site.setdefault(zones[link.node], []).append(link.round_trip_ns)
+    return {site: median(times) for site, times in times_by_site.items()}
 
 
 def nearest_first(
@@ -30,8 +30,8 @@ def nearest_first(
     """Sites of a layout by distance, beginning with this node's own.
 
     Args:
-        links: Gives the statistics of all links. Two sites need none.
-        before: The order so far. It stays until a site is clearly nearer than one in front of it.
+        links: Returns the statistics of all links. It is not called for up to two sites.
+        before: The previous order. It stays until a site is clearly nearer than its predecessor.
     """
     sites = {*layout.zones.values()}
     if len(sites) <= 2:
@@ -39,7 +39,7 @@ def nearest_first(
     distance = dict.fromkeys(sites, float(_FAR_NS)) | round_trips(links(), layout.zones)
     distance[own] = 0.0
     if {*before} == sites and all(
-        distance[one] <= _HYSTERESIS * distance[then] for one, then in pairwise(before)
+        distance[site] <= _HYSTERESIS * distance[following] for site, following in pairwise(before)
     ):
         return tuple(before)
     return tuple(sorted(sites, key=lambda site: (distance[site], site)))

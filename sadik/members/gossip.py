@@ -1,15 +1,28 @@
 """Gossip: pairs of nodes merge their shared tables, with push and pull in one exchange.
 
-    asks      digests of all tables; what has changed since the other one was last told
-    answers   digests after merging that; what the asker was not told yet, or the slots of what differs
-    asks      only if needed: the records in slots that differ, and its own slots for what is left
+**Purpose.** Gossip spreads the members, the layout, rebalancing reports, buckets, users and settings. It does
+not carry liveness. This module builds and merges the messages; ``membership.py`` chooses the peers and the
+time.
 
-Each table is a join-semilattice whose ``merge`` takes any records of another node's, so messages may be lost,
-repeated or overlap. A change costs the same in a table of any length; equal nodes exchange digests only, some
-100 bytes; and a node that was down gets what it lacks in messages of bounded length. This module defines the
-messages; ``membership.py`` chooses the nodes and the time.
+**Messages.** The request and reply of GOSSIP are both a ``GossipMessage``. Each table has a summary
+(``summary.py``): one digest of all records, and a checksum for each of 256 *slots*, into which keys hash::
 
-Each message has the feature level of its sender, so a table takes a new format only when all can read it.
+    request   the digests of all tables, and the records changed since the last message to this peer
+    reply     the digests after merging those; for a table that still differs, its unsent changes,
+              or else its slot checksums
+    request   only if needed: the records in the slots that differ, and the sender's own checksums
+
+**State.** For each peer a node remembers the last digests, and up to which change it has sent each table.
+This only saves traffic, and is dropped when the peer reconnects.
+
+**Invariants.**
+
+* Each table is a join-semilattice whose ``merge`` accepts any records of another node's table, so messages
+  may be lost, repeated or overlap.
+* A change costs the same in a table of any size. Equal nodes exchange only digests, some 100 bytes. A node
+  that was down gets what it lacks in messages of bounded size.
+* Each message has the feature level of its sender (``levels.py``), so a table adopts a new format only when
+  all nodes can read it.
 
 Source: Dynamo 4.8.1; Demers et al., "Epidemic algorithms" (1987): rumor mongering, backed up by anti-entropy.
 """
@@ -65,12 +78,12 @@ class GossipMessage(Packed, frozen=True):
     Attributes:
         unused: Empty.
         exports: Records that the receiver seems to lack.
-        sums: Digests of the sender's summaries.
-        slots: The sums of the slots, for tables that seem to differ.
+        sums: The digest of each of the sender's tables.
+        slots: The slot checksums, for tables that seem to differ.
         level: The sender's ``LEVEL``.
         wall_ms: The sender's wall clock.
         retired: Always false.
-        proofs: ``ProofRecord.told``.
+        proofs: The sender's tombstone purge proofs (``GossipedProofs``).
         wanted: The key of a record that the reply must include, because the sender is changing it.
     """
 
@@ -89,10 +102,10 @@ class GossipResult(NamedTuple):
     """Result of merging a message.
 
     Attributes:
-        changed: Names of the tables that are not as before.
+        changed: The names of the tables that the message has changed.
         rejected: Exports that could not be merged, with the reasons.
-        agrees: The sender knows everything that this node knows, and the other way round.
-        is_news: Something has changed here, or there since the sender's last message.
+        agrees: Both nodes now have the same tables.
+        is_news: A table has changed here, or at the sender since its previous message.
     """
 
     changed: tuple[str, ...]
@@ -106,8 +119,9 @@ class _PeerTables:
     """The state of gossip with one peer: its last summaries, and the changes that were sent to it.
 
     Attributes:
-        digests: The digests of its summaries, by table.
-        told: ``TableSummary.number`` up to which it has been told.
+        digests: The digests in its last message, by table.
+        slots: The slot checksums in its last message, by table, until they are answered.
+        told: By table, the ``TableSummary.number`` up to which changes were sent to it.
         wanted: The records that its last request asks for.
     """
 
@@ -150,60 +164,62 @@ class Gossip:
         Args:
             wanted: By table, the key of a record that both nodes send, even if their digests agree.
         """
-        known = self._known.setdefault(node, _PeerTables())
+        peer = self._known.setdefault(node, _PeerTables())
         sent: dict[str, list[bytes]] = {}
         slots = {}
-        for item in self._differing(known):
-            name, summary = item.name, item.summary
-            if (theirs := known.slots.pop(name, None)) is not None:
-                keys = summary.differing(theirs)
+        for table in self._differing(peer):
+            name, summary = table.name, table.summary
+            if (peer_slots := peer.slots.pop(name, None)) is not None:
+                keys = summary.differing(peer_slots)
             else:
-                keys = list(islice(summary.since(known.told.get(name, summary.number)), RECORDS_MAX))
+                keys = list(islice(summary.since(peer.told.get(name, summary.number)), RECORDS_MAX))
             sent[name] = keys
-            if theirs is not None or not keys:
+            if peer_slots is not None or not keys:
                 slots[name] = summary.slots()
-            known.told[name] = summary.number
+            peer.told[name] = summary.number
         wanted = dict(wanted or {})
-        required, known.wanted = known.wanted | wanted, {}
+        required, peer.wanted = peer.wanted | wanted, {}
         exports = {}
-        for item in self._shared:
-            keys, key = sent.get(item.name, []), required.get(item.name)
-            if key is not None and key in item.summary and key not in keys:
+        for table in self._shared:
+            keys, key = sent.get(table.name, []), required.get(table.name)
+            if key is not None and key in table.summary and key not in keys:
                 keys.append(key)
             if keys:
-                exports[item.name] = item.export(keys)
-        sums = {item.name: item.summary.digest() for item in self._shared}
+                exports[table.name] = table.export(keys)
+        sums = {table.name: table.summary.digest() for table in self._shared}
         return encode(GossipMessage({}, exports, sums, slots, LEVEL, wall_ms, False, proofs, wanted))
 
     def learn(self, node: NodeId, received: GossipMessage) -> GossipResult:
         """Merge a message of another node."""
         changed, rejected = [], []
-        for item in self._shared:
-            if (data := received.exports.get(item.name)) is None:
+        for table in self._shared:
+            if (data := received.exports.get(table.name)) is None:
                 continue
             try:
-                if item.merge(data):
-                    changed.append(item.name)
+                if table.merge(data):
+                    changed.append(table.name)
             except (ProtocolError, StorageError) as error:
                 # One faulty table must not keep the other tables from converging.
-                rejected.append(f"{item.name}: {error}")
-        known = self._known.setdefault(node, _PeerTables())
-        is_news = bool(changed) or received.sums != known.digests
-        known.digests, known.slots, known.wanted = received.sums, received.slots, received.wanted
-        differing = self._differing(known)
-        for item in self._shared:
-            if item not in differing:
-                known.told[item.name] = item.summary.number
+                rejected.append(f"{table.name}: {error}")
+        peer = self._known.setdefault(node, _PeerTables())
+        is_news = bool(changed) or received.sums != peer.digests
+        peer.digests, peer.slots, peer.wanted = received.sums, received.slots, received.wanted
+        differing = self._differing(peer)
+        for table in self._shared:
+            if table not in differing:
+                peer.told[table.name] = table.summary.number
         return GossipResult(tuple(changed), tuple(rejected), not differing, is_news)
 
     def has_same(self, node: NodeId, table: SharedTable) -> bool:
         """Whether a node's last message has shown that it has all of a table."""
         return node in self._known and self._known[node].digests.get(table.name) == table.summary.digest()
 
-    def _differing(self, known: _PeerTables) -> list[SharedTable]:
+    def _differing(self, peer: _PeerTables) -> list[SharedTable]:
         """The tables whose digests differ from the last ones that a peer has sent.
 
         A table without a digest from the peer is left out: the peer lacks it, or has not answered yet.
         """
-        said = known.digests
-        return [item for item in self._shared if said.get(item.name) not in (None, item.summary.digest())]
+        digests = peer.digests
+        return [
+            table for table in self._shared if digests.get(table.name) not in (None, table.summary.digest())
+        ]

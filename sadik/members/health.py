@@ -1,7 +1,8 @@
-"""Clock offsets, as gossip reports them.
+"""Estimates the clock skew between nodes, from the wall clock times in gossip replies.
 
 Each node detects by itself that its clock is off. The cluster's time is the lower median of all clocks. So of
-two nodes the one behind counts as right: the other one accepts its writes, but not the other way round.
+two nodes the slower clock counts as right: the node that is ahead accepts the other's writes, but not the
+other way round.
 
 A peer reads its clock between a request and the reply, so its offset is known as an interval. The smallest
 possible offset counts, so neither a slow network nor a pause makes a clock look wrong. Offsets are stored
@@ -23,16 +24,16 @@ class MemberHealth:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        # How far a clock is ahead of the monotonic one here, at least and at most.
+        # The lower and upper bound of each peer's wall clock minus this node's monotonic clock, in ms.
         self._clocks: dict[NodeId, tuple[int, int]] = {}
-        # The wall clock of each node when its link ended, at least.
+        # A lower bound of each former peer's wall clock at the time when its link closed.
         self._final_ms: dict[NodeId, int] = {}
 
     def note(self, node: NodeId, wall_ms: int, asked_ns: int | None = None) -> None:
         """Record the clock that a node has sent.
 
         Args:
-            wall_ms: 0 from a node that does not say.
+            wall_ms: 0 if the node does not report its clock.
             asked_ns: When the request was sent that the message answers. None for a message that is no reply,
                 and whose age is therefore unknown.
         """
@@ -40,7 +41,7 @@ class MemberHealth:
             self._clocks[node] = wall_ms - self._clock.monotonic_ns() // _MS, wall_ms - asked_ns // _MS
 
     def forget(self, node: NodeId) -> None:
-        """Forget a node whose link has ended. A monotonic clock may miss the time that a machine sleeps."""
+        """Drop the offset of a disconnected node, because a monotonic clock may stop during a suspend."""
         if node in self._clocks:
             self._final_ms[node] = self._clocks.pop(node)[0] + self._clock.monotonic_ns() // _MS
 

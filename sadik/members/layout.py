@@ -1,18 +1,19 @@
 """The layout: the nodes that hold each partition. All placement of keys follows from it.
 
-A layout has a version, and gossip brings it to all nodes. Only an administrator changes it. A node that is
-down stays in the layout until a commit takes it out (``staging``). While data moves to its new replicas, both
-the committed layout and the one ``before`` it are in force, and the layout takes three steps:
+A layout has a version, and gossip spreads it to all nodes. Only an operator changes it. A node that is down
+stays in the layout until a commit removes it (``staging.py``). During rebalancing, both the committed layout
+and the previous one (``before``) are in force, and the layout takes three steps:
 
     COPYING     reads ask the old replicas; writes need a quorum of the old and of the new replicas
     SWITCHED    all new replicas have all data, and reads ask them; writes still need both quorums
     SETTLED     only the new layout is in force
 
-Nodes that can talk to each other are never more than one step apart, so every read quorum meets every write
-quorum. A step needs no vote, because it follows from the step before and from the nodes' reports.
+Connected nodes are never more than one step apart, so every read quorum intersects every write quorum. A step
+needs no vote, because it follows from the previous step and the nodes' reports (``move_reports.py``). A
+layout's *mark* is a number that identifies and orders its version and step.
 
-A layout lists every process of a node as a holder of its own. ``Layout.by_node`` is the layout of whole
-nodes, which operators change and placement computes.
+A layout lists each process of a multi-process node as a separate *holder* of partitions. ``Layout.by_node``
+is the layout of whole nodes, which operators change and placements compute.
 """
 
 from __future__ import annotations
@@ -99,20 +100,20 @@ class Layout:
     """One immutable version of the map from partitions to nodes.
 
     Attributes:
-        version: 0 for a node that has heard of none yet, 1 for a cluster just founded.
+        version: 0 for a node that has not received a layout yet, 1 for a cluster just founded.
         partitions: Q, a power of two, fixed when the cluster is founded.
-        replicas: Nodes that each partition is assigned to, where there are so many.
-        nodes: Sorted by name; a node's place here is its number.
+        replicas: The number of nodes that each partition is assigned to, if there are enough nodes.
+        nodes: Sorted by name; a node's index here is its number.
         assignment: Node numbers, uint16, shape (Q, ``width``), read-only; the nodes of a row are distinct,
             and the first one coordinates when all are up.
-        before: The settled layout that still counts beside this one, None once this one is settled.
+        before: The previous, settled layout, which is also in force; None once this one is settled.
         step: COPYING, SWITCHED or SETTLED.
-        resized: Buckets whose N changes, as long as ``before`` counts.
-        takes_back: This one was made to take ``before`` back while its data was copied.
-        placement: It has made the assignment, and makes the next one.
-        seeds: The nodes whose seed (``Task.seeds``) is not their name, sorted, each with its seed.
+        resized: The buckets whose N changes; empty once this layout is settled.
+        takes_back: This layout reverts ``before``, whose data was still being copied.
+        placement: The strategy that has computed the assignment, and computes the next one.
+        seeds: The nodes whose placement seed (``Task.seeds``) is not their name, sorted, each with its seed.
     Raises:
-        InvalidRequest: Anything of this does not hold, or a limit of this module is passed.
+        InvalidRequest: One of these conditions is violated, or a limit of this module is exceeded.
     """
 
     version: int
@@ -155,7 +156,7 @@ class Layout:
         return cls(1, partitions, replicas, (node,), np.zeros((partitions, 1), dtype=np.uint16))
 
     @classmethod
-    @lru_cache(maxsize=8)  # Read twice at a start, and by every node of a process that runs many.
+    @lru_cache(maxsize=8)  # Decoded twice at startup, and by each node in a shared process.
     def decode(cls, data: bytes) -> Layout:
         """Decode a layout from ``encoded`` bytes.
 
@@ -190,15 +191,17 @@ class Layout:
     @cached_property
     def encoded(self) -> bytes:
         """MessagePack, identical for equal layouts everywhere."""
-        facts = (self.version, self.partitions, self.replicas, self.nodes)
+        fields = (self.version, self.partitions, self.replicas, self.nodes)
         flat = self.assignment.astype("<u2").tobytes()
         moving = (self.step, self.before.encoded if self.before else b"", self.resized, self.takes_back)
         if self.placement != BALANCED:
             placed = (self.placement, self.seeds)
-            return msgspec.msgpack.encode(_StoredPlacedLayout(_FORMAT_PLACED, *facts, flat, *moving, *placed))
+            return msgspec.msgpack.encode(
+                _StoredPlacedLayout(_FORMAT_PLACED, *fields, flat, *moving, *placed)
+            )
         if self.before is None:
-            return msgspec.msgpack.encode(_StoredLayout(_FORMAT, *facts, flat))
-        return msgspec.msgpack.encode(_StoredMovingLayout(_FORMAT_MOVING, *facts, flat, *moving))
+            return msgspec.msgpack.encode(_StoredLayout(_FORMAT, *fields, flat))
+        return msgspec.msgpack.encode(_StoredMovingLayout(_FORMAT_MOVING, *fields, flat, *moving))
 
     @cached_property
     def target(self) -> bytes:
@@ -215,8 +218,8 @@ class Layout:
     def mark(self) -> int:
         """A uint64 that orders layouts by version, step and digest. The layout with the greatest wins.
 
-        A layout that takes another one back ranks between that layout's COPYING and SWITCHED. After the
-        switch it is too late to go back, because the old replicas may lack writes.
+        A layout that reverts another one ranks between that layout's COPYING and SWITCHED. After the switch
+        it is too late to revert, because the old replicas may lack writes.
         """
         if self.takes_back and self.before is not None:
             steps = 4 * self.before.version + 1
@@ -226,7 +229,7 @@ class Layout:
 
     @property
     def is_settled(self) -> bool:
-        """Whether no data moves, so that only this layout is in force."""
+        """Whether no rebalancing is in progress, so that only this layout is in force."""
         return self.before is None
 
     @property
@@ -256,7 +259,9 @@ class Layout:
             version=self.version + 1,
             step=SWITCHED,
             before=self.settled(),
-            resized=tuple(ResizedBucket(one.bucket, one.after, one.before) for one in self.resized),
+            resized=tuple(
+                ResizedBucket(resized.bucket, resized.after, resized.before) for resized in self.resized
+            ),
             takes_back=True,
         )
 
@@ -389,8 +394,8 @@ class Layout:
             flat = np.frombuffer(base64.b64decode(document["assignment"]), dtype="<u2").astype(np.uint16)
             rows = flat.reshape(document["partitions"], _width(document["replicas"], nodes))
             placement = Placement(document.get("placement", BALANCED.name), document.get("vnodes", 0))
-            facts = (document["version"], document["partitions"], document["replicas"], nodes, rows)
-            return cls(*facts, placement=placement)
+            fields = (document["version"], document["partitions"], document["replicas"], nodes, rows)
+            return cls(*fields, placement=placement)
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"not a layout document: {error}") from None
 
@@ -471,7 +476,7 @@ def _check_shape(layout: Layout) -> None:
         raise InvalidRequest(f"version must be 0 to 2**32 - 1, not {layout.version}")
     if count > NODES_MAX:
         raise LimitReached(too_many(layout.names))
-    if any(one.node >= other.node for one, other in zip(layout.nodes, layout.nodes[1:], strict=False)):
+    if any(node.node >= other.node for node, other in zip(layout.nodes, layout.nodes[1:], strict=False)):
         raise InvalidRequest("the nodes of a layout are sorted, each once")
     rows = layout.assignment
     if rows.dtype != np.uint16 or rows.shape != (partitions, _width(layout.replicas, layout.nodes)):

@@ -26,8 +26,8 @@ class LayoutChange(msgspec.Struct, frozen=True, array_like=True):
             capacity of the replaced node.
         host, zone: Labels of the node that comes in (join, replace).
         other: The node that takes the place of ``node`` (replace).
-        stamp: Greater than the stamps of all changes that the staging node knew of. The change of a node with
-            the greatest stamp counts.
+        stamp: A logical timestamp, greater than those of all changes that the staging node knew of. Of
+            several changes to one node, the one with the greatest timestamp wins.
         processes: Number of processes of the node that comes in (join, replace).
         placement: The placement of the next layout (placement).
     """
@@ -64,7 +64,11 @@ class LayoutChange(msgspec.Struct, frozen=True, array_like=True):
         fields = {"capacity": self.capacity, "host": self.host, "zone": self.zone, "with": self.other}
         if self.placement is not None:
             fields |= self.placement.as_document()
-        return {"action": self.action, "node": self.node, **{name: it for name, it in fields.items() if it}}
+        return {
+            "action": self.action,
+            "node": self.node,
+            **{name: value for name, value in fields.items() if value},
+        }
 
 
 def changed_nodes(layout: Layout, changes: Iterable[LayoutChange]) -> tuple[LayoutNode, ...]:
@@ -78,7 +82,7 @@ def changed_nodes(layout: Layout, changes: Iterable[LayoutChange]) -> tuple[Layo
     nodes = {node.node: node for node in layout.by_node.nodes}
     processes = dict(layout.processes)
     coming: dict[NodeId, LayoutNode] = {}
-    for change in sorted(changes, key=lambda item: item.node):
+    for change in sorted(changes, key=lambda change: change.node):
         _check_change(change)
         if change.action == "placement":
             continue
@@ -110,7 +114,7 @@ def changed_nodes(layout: Layout, changes: Iterable[LayoutChange]) -> tuple[Layo
 
 def changed_placement(layout: Layout, changes: Iterable[LayoutChange]) -> Placement:
     """The placement after ``changes``."""
-    return next((one.placement for one in changes if one.placement is not None), layout.placement)
+    return next((change.placement for change in changes if change.placement is not None), layout.placement)
 
 
 def joining_processes(change: LayoutChange) -> dict[NodeId, int]:

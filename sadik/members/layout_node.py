@@ -22,9 +22,10 @@ class LayoutNode(msgspec.Struct, frozen=True, array_like=True):
     """A node as placement sees it.
 
     Attributes:
-        host: Replicas of a partition go to distinct hosts while there are enough; empty: a host of its own.
-        zone: Likewise, after hosts.
-        capacity: Share of the replicas, against the others' numbers.
+        host: Replicas of a partition go to distinct hosts while there are enough. Empty means that the node
+            has a host of its own.
+        zone: Replicas are spread over zones in the same way, with lower priority than hosts.
+        capacity: The node's weight. Its share of the replicas is proportional to it.
     """
 
     node: NodeId

@@ -1,4 +1,4 @@
-"""Feature levels: what the version of each member understands.
+"""Feature levels: the protocol version that each member understands, for rolling upgrades.
 
 Gossip carries the sender's level, and a feature is used only once all members have its level. A node stores
 the levels that it has heard, so it still knows that of a dead member after its own restart.

@@ -1,6 +1,7 @@
-"""The chance that nodes which die together held all copies of some key.
+"""The probability that a simultaneous failure of some nodes loses all replicas of some key.
 
-Nodes die at random here, whatever their hosts and zones, and every partition has keys.
+Plans report it (``plan.py``). The model assumes that nodes fail at random, whatever their hosts and zones,
+and that every partition has keys.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def chance_of_loss(layout: Layout, dead: int | None = None) -> float:
 
 
 def size_of_loss(layout: Layout, dead: int | None = None) -> float:
-    """The mean part of all keys that is lost, if ``dead`` nodes hold all copies of some key.
+    """The expected fraction of all keys that is lost, given that ``dead`` nodes lose any key.
 
     Chance times size is the same for all placements. Arguments and errors are those of ``chance_of_loss``.
     """

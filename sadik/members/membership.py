@@ -5,8 +5,11 @@ tables, keeps links to all members, and makes a new ``View`` whenever the layout
 to other nodes are awaited.
 
 The links are the failure detector (Dynamo 4.8.3): a node is up while this node has a link to it. It enters
-the view only after gossip over that link. So this node learns of a flush or a layout before both serve a
-request.
+the view only after a successful gossip exchange over that link. So both nodes know of each other's bucket
+flushes and layout before they serve a request together.
+
+A member is *present* unless it has left the cluster, *linked* while it is connected to this node, and
+*absent* if it is present but not linked. ``gossip.py`` describes the messages.
 
 Over 600 lines, as links, gossip and views all change the same few tables.
 """
@@ -67,18 +70,18 @@ log = logging.getLogger("sadik.members")
 
 CALL_TIMEOUT_MS: Final = 2000
 SPREAD_PEERS: Final = 3
-"""The number of random nodes that hear of a local change at once.
+"""The number of random nodes to which a local change is gossiped at once.
 
-The other processes of this node all hear of it, because their clients take them for one server.
+All other processes of this node also get it, because their clients take them for one server.
 """
 SEED_ROUNDS: Final = 10
 """One in this many rounds goes to a seed, so separate groups of nodes find each other (Dynamo 4.8.2)."""
 EXCHANGES_MAX: Final = 1000
 """The most exchanges with one node in a round. They are enough for the largest table of buckets."""
 QUIET_MAX: Final = 2
-"""A round ends after this many exchanges in a row without news, even if the nodes still differ.
+"""A round ends after this many exchanges in a row that change nothing, even if the nodes still differ.
 
-The first one may only have shown what to send. After the second one, some record cannot be merged.
+The first such exchange may only have shown what to send. After a second one, some record cannot be merged.
 """
 ALIVE_INTERVAL_MS: Final = 60_000
 REFUSAL_MS: Final = 30_000
@@ -93,19 +96,20 @@ class Membership:
     """Keeps this node's member table, layout and view up to date, by gossip and from its links.
 
     Args:
-        stored: The last values given to ``store``, by name. told: The JOIN answer's values, for a new node.
-        store: Keeps a small value; may raise StorageError, and is then asked again.
-        compute: Does long computations, as ``Worker.compute``.
-        shared: Further knowledge that gossip spreads, beside members and layout.
+        stored: The last values given to ``store``, by name.
+        told: For a new node, the same values from the answer to its JOIN.
+        store: Persists a small value. If it raises StorageError, it is called again later.
+        compute: Runs long computations in a thread, as ``Worker.compute``.
+        shared: Further tables that gossip spreads, besides the members and the layout.
     Attributes:
         state: The layout and staged changes. Read only: changes go through the methods here.
         commits: Changes the layout.
         health: Clock offsets.
-        proofs: The proofs by which deletes are forgotten.
+        proofs: The stored proofs of tombstone purging.
         reports: The step of the layout that each node has reached.
         view: The current view.
         on_fault: Called once with the reason, when ``fault`` is set.
-        level_needed: Gives the feature level without which a node is not let in.
+        level_needed: Returns the lowest feature level with which a node is admitted.
     Raises:
         WrongFormat: This directory's node has left the cluster, or has lived on another directory since.
         CorruptRecord: ``stored`` cannot be read.
@@ -149,6 +153,7 @@ class Membership:
         self._persistence = Persistence(self._table, self.state, stored, store)
         self._alive_stored_ms: int | None = None
         self._links: dict[NodeId, Identity] = {}
+        # The linked nodes with which a gossip exchange has succeeded. Only they can be up in the view.
         self._heard: dict[NodeId, None] = {}
         self._refusals: dict[NodeId, tuple[int, str]] = {}
         self._stopping: set[NodeId] = set()
@@ -225,11 +230,11 @@ class Membership:
         self._subscribers.append(on_view)
 
     async def leave(self, *, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
-        """Leave the cluster for good; returns when another node has heard of it.
+        """Leave the cluster permanently. Returns once another node has learned of the departure.
 
         Raises:
             InvalidRequest: The layout still has this node.
-            Unavailable: The departure is stored here, but no other node knows it yet. Gossip goes on trying.
+            Unavailable: The departure is stored here, but no other node knows it yet. Gossip keeps trying.
         """
         if self.state.layout.number_of(self.me) >= 0:
             raise InvalidRequest(f"node {self.me} is in the layout: plan its leave and commit that first")
@@ -238,9 +243,9 @@ class Membership:
         self._own.depart()
         self._apply_changes()
         others = self._others()
-        told = await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in others))
+        answered = await asyncio.gather(*(self._gossip_with(node, timeout_ms=timeout_ms) for node in others))
         # A node that knows of the departure closes its link, maybe before the other tables are equal.
-        if not any(told) and not any(self._gossip.has_same(node, self._table) for node in others):
+        if not any(answered) and not any(self._gossip.has_same(node, self._table) for node in others):
             raise Unavailable("no other node could be told that this one leaves", maybe_applied=True)
 
     # The layout.
@@ -257,7 +262,7 @@ class Membership:
         self.local_change()
 
     def revert(self) -> None:
-        """Take back all staged changes."""
+        """Discard all staged changes."""
         self.state.revert()
         self.local_change()
 
@@ -267,17 +272,17 @@ class Membership:
 
     async def compute(self, work: Work) -> None:
         """Run work in the worker thread, and ignore its errors."""
-        made: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._compute(work, lambda error: settle(made, None))
-        await made
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._compute(work, lambda error: settle(done, None))
+        await done
 
     async def plan_of(self, changes: Iterable[LayoutChange]) -> LayoutPlan:
         """Plan changes of the current layout without staging them, in the worker thread."""
-        apart = LayoutState(self.state.layout, self.facts.placements)
+        scratch = LayoutState(self.state.layout, self.facts.placements)
         for change in changes:
-            apart.stage(self._with_member_labels(change))
-        await self.compute(apart.plan_ahead())
-        return apart.plan()
+            scratch.stage(self._with_member_labels(change))
+        await self.compute(scratch.plan_ahead())
+        return scratch.plan()
 
     def plan(self, partition_bytes: int = 0) -> LayoutPlan:
         """Plan of the commit that would be made now; see ``LayoutState.plan``."""
@@ -299,25 +304,25 @@ class Membership:
             self.local_change()
 
     def report(self, mark: int, *, is_whole: bool) -> None:
-        """Tell all nodes which step of the layout this node has reached (``MoveReport``)."""
+        """Gossip which step of the layout this node has reached (``MoveReport``)."""
         is_moving = not self.state.layout.is_settled
-        away = tuple(sorted(node for node in self.present() if is_moving and not self._is_up(node)))
+        unlinked = tuple(sorted(node for node in self.present() if is_moving and not self._is_up(node)))
         known = self.reports.get(self.me)
         incarnation = self._own.record.incarnation
-        if known is None or (known.mark, known.is_whole, known.unlinked) != (mark, is_whole, away):
+        if known is None or (known.mark, known.is_whole, known.unlinked) != (mark, is_whole, unlinked):
             number = known.number + 1 if known and known.incarnation >= incarnation else 1
             incarnation = max(incarnation, known.incarnation if known else 0)
-            self.reports.put(MoveReport(self.me, incarnation, number, mark, away, is_whole))
+            self.reports.put(MoveReport(self.me, incarnation, number, mark, unlinked, is_whole))
             self.local_change()
 
     def remove(self, node: NodeId) -> None:
-        """End the membership of a node that is down for good. Raises InvalidRequest: see ``MemberTable``."""
+        """End the membership of a node that is permanently down. Raises as ``MemberTable.remove``."""
         in_layout = node in self.state.layout.names
         self._table.remove(node, is_up=self._is_up(node), in_layout=in_layout, now_ms=self._clock.wall_ms())
         self.local_change()
 
     def catch_up(self, node: NodeId) -> None:
-        """Gossip with a node at once: it and this one know different layouts."""
+        """Gossip with a node at once, because it has another layout or other buckets than this one."""
         if self._running and node in self._links and len(self._tasks) <= TASKS_MAX:
             self._spawn(partial(self._gossip_with, node))
 
@@ -355,8 +360,8 @@ class Membership:
     def _below(self, level: int, nodes: Iterable[NodeId]) -> dict[NodeId, int | None]:
         """Return the other nodes whose latest run lacks a level, each with its own or None if unknown."""
         runs = {node: self._links.get(node) or self._table.get(node) for node in sorted({*nodes} - {self.me})}
-        found = {node: self._levels.of(node, run.actor) if run else None for node, run in runs.items()}
-        return {node: known for node, known in found.items() if known is None or known < level}
+        levels = {node: self._levels.of(node, run.actor) if run else None for node, run in runs.items()}
+        return {node: known for node, known in levels.items() if known is None or known < level}
 
     def present(self) -> set[NodeId]:
         """The members that have not left, whether they are up or down."""
@@ -378,7 +383,7 @@ class Membership:
             change, host=change.host or member.host, zone=change.zone or member.zone, capacity=capacity
         )
 
-    # State for people and metrics.
+    # State for operators and metrics.
 
     def member(self, node: NodeId) -> Member | None:
         """Record of a node."""
@@ -610,20 +615,21 @@ class Membership:
     def _message(self, node: NodeId, wanted: Mapping[str, bytes] | None = None) -> bytes:
         return self._gossip.message(node, max(0, self._clock.wall_ms()), self.proofs.told(), wanted)
 
-    def _refuse_old_copy(self, node: NodeId, told: GossipedProofs) -> None:
-        """Raise InvalidRequest if this node or the other one runs on an old copy of its directory.
+    def _refuse_old_copy(self, node: NodeId, gossiped: GossipedProofs) -> None:
+        """Raise InvalidRequest if this node or the peer runs on an old copy of its data directory.
 
-        Their gossip then fails, so neither counts the other as up, or copies records.
+        Such a copy could resurrect values whose tombstones are purged (``proof_record.py``). Their gossip
+        then fails, so neither counts the other as up, or copies records.
         """
         was_new = self.proofs.recorded is None
-        if not self.proofs.hear(told):
-            # Proofs need this node, so a node that it has heard before cannot get ahead of it.
+        if not self.proofs.hear(gossiped):
+            # Proofs need this node, so a peer that it has already gossiped with cannot get ahead of it.
             if node not in self._heard:
                 self._note_fault(partial(self._own.fail, OLD_COPY))
             raise InvalidRequest(f"node {self.me} runs on an old copy of its data directory")
         if was_new:
             self._store_changes()
-        if self.proofs.is_old_copy(self._links[node].directory if node in self._links else 0, told):
+        if self.proofs.is_old_copy(self._links[node].directory if node in self._links else 0, gossiped):
             raise InvalidRequest(f"node {node} runs on an old copy of its data directory")
 
     def _learn(self, node: NodeId, message: bytes, asked_ns: int | None = None) -> GossipResult:
@@ -683,9 +689,9 @@ class Membership:
         if not self._links:
             self._note_fault(partial(self._own.hear, reason))
 
-    def _note_fault(self, judge: Callable[[], None]) -> None:
+    def _note_fault(self, check: Callable[[], None]) -> None:
         before = self._own.fault
-        judge()
+        check()
         if self._own.fault != before:
             log.error("%s", self._own.fault)
             self.on_fault(self._own.fault)
@@ -700,7 +706,7 @@ class Membership:
                 self._transport.connect(record.node, Address.parse_peer(wanted))
 
     def _drop_links(self) -> None:
-        """Close the links to nodes that have left. This waits for a round, so that they get their reply."""
+        """Close the links to nodes that have left. Only rounds do so, so that these nodes get their reply."""
         for node in sorted({*self._links, *self._dialled}):
             record = self._table.get(node)
             identity = self._links.get(node)
@@ -716,7 +722,8 @@ class Membership:
         """Store changed members and layout; after an error of the disk the next round tries again."""
         now_ms = self._clock.wall_ms()
         try:
-            # This comes first: other values without it are a directory of an earlier version.
+            # Store this first, because a directory with other values but no proofs is taken for one of an
+            # earlier version.
             self.proofs.save()
             last_ms = self._alive_stored_ms
             if last_ms is None or abs(now_ms - last_ms) >= ALIVE_INTERVAL_MS:
@@ -753,5 +760,5 @@ async def _log_failure(work: Callable[[], Awaitable[object]]) -> None:
     try:
         await work()
     except Exception:
-        # Nobody awaits it, and a bug in one exchange must not stay unseen.
+        # No caller awaits this task, and a bug in one exchange must not go unnoticed.
         log.exception("gossip failed")

@@ -1,13 +1,13 @@
-"""Reports of nodes on the steps of a layout. They say when the next step may be taken while data moves.
+"""Rebalancing reports: the gossiped progress of each node, which decides when the layout may advance.
 
-Each node reports the newest step by which all of its requests are coordinated, and the nodes to which it has
-no link. Gossip brings the reports together. A layout takes its next step once every node acts by the present
-one. So two nodes that can talk to each other are at most one step apart, and their quorums meet.
+Each node reports the newest layout step under which it coordinates all requests, and the members to which it
+has no link. ``node/rebalancing/moves.py`` takes the next step once every node has applied the current one. So
+connected nodes are at most one step apart, and their quorums intersect.
 
-The others do not wait for a node that is away, because it cannot take part in their quorums: when its link
-comes back, it hears of the layout before any request. There is one exception. If the absent nodes are a
-majority of some partition's replicas, they could answer requests among themselves, so the layout takes no
-step.
+The others do not wait for a disconnected node, because it cannot take part in their quorums: when its link
+comes back, it learns of the layout before any request. There is one exception. If the disconnected nodes are
+a majority of some partition's replicas, they could serve requests among themselves, so the layout does not
+advance.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class MoveReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopiesChange(NamedTuple):
-    """The number of copies of some buckets after a change of the layout, and before it."""
+    """The N of some buckets after a layout change (``copies``), and before it."""
 
     copies: Copies
     before: Copies
@@ -99,28 +99,32 @@ def waits_for(
     """Return why the layout cannot take its next step, or ``""`` if enough nodes are ready.
 
     Args:
-        members: All nodes that have not left for good. Nodes outside the layout count, because they may read
-            for clients, too.
+        members: All nodes that have not left the cluster. Nodes outside the layout count, because they may
+            coordinate reads for clients, too.
         changes: The result of ``changes_of``.
     """
-    found = {node: reports.get(node) for node in sorted(members)}
-    acting = {node: report for node, report in found.items() if report and report.mark >= layout.mark}
-    if not acting:
+    by_node = {node: reports.get(node) for node in sorted(members)}
+    applied = {node: report for node, report in by_node.items() if report and report.mark >= layout.mark}
+    if not applied:
         return "no node has applied the layout yet"
-    if not (late := [node for node in found if node not in acting]):
+    if not (late := [node for node in by_node if node not in applied]):
         return ""
-    away = _connected_to(late, acting)
-    if len(away) == len(found):
+    away = _connected_to(late, applied)
+    if len(away) == len(by_node):
         return f"node {late[0]} has not applied layout {layout.version} yet"
     return missing_majority(layout, away, changes)
 
 
 def _connected_to(nodes: Collection[NodeId], reports: Mapping[NodeId, MoveReport]) -> set[NodeId]:
     """These nodes, and all nodes that report a direct or indirect link to one of them."""
-    found = set(nodes)
-    while more := {node for node, it in reports.items() if node not in found and not found <= {*it.unlinked}}:
-        found |= more
-    return found
+    connected = set(nodes)
+    while more := {
+        node
+        for node, report in reports.items()
+        if node not in connected and not connected <= {*report.unlinked}
+    }:
+        connected |= more
+    return connected
 
 
 def changes_of(layout: Layout, copies: Collection[Copies]) -> list[CopiesChange]:
@@ -129,16 +133,16 @@ def changes_of(layout: Layout, copies: Collection[Copies]) -> list[CopiesChange]
     Args:
         copies: The copies of every bucket.
     """
-    found = {CopiesChange(one, one) for one in {layout.replicas, *copies}}
-    found |= {CopiesChange(one.after, one.before) for one in layout.resized}
-    return sorted(found, key=lambda one: (in_order(one.copies), in_order(one.before)))
+    changes = {CopiesChange(n, n) for n in {layout.replicas, *copies}}
+    changes |= {CopiesChange(resized.after, resized.before) for resized in layout.resized}
+    return sorted(changes, key=lambda change: (in_order(change.copies), in_order(change.before)))
 
 
 def missing_majority(layout: Layout, away: Collection[NodeId], changes: Collection[CopiesChange]) -> str:
     """Describe a moving partition with most of its old or new replicas in ``away``; ``""`` for none."""
-    for one in changes:
-        changing = list(changing_partitions(layout, one))
-        for side, copies in ((layout, one.copies), (layout.before, one.before)):
+    for change in changes:
+        changing = list(changing_partitions(layout, change))
+        for side, copies in ((layout, change.copies), (layout.before, change.before)):
             if side is None or not side.nodes:
                 continue
             is_away = np.array([name in away for name in side.names], dtype=np.bool_)
@@ -160,12 +164,11 @@ def changing_partitions(layout: Layout, change: CopiesChange) -> tuple[int, ...]
 
 @lru_cache(maxsize=32)
 def incoming(layout: Layout, change: CopiesChange) -> Mapping[NodeId, Sequence[int]]:
-    """For each node the partitions that it must fetch or compare, ascending, in buckets with these copies.
-    Afterwards it has all data that a read quorum of the old replicas has.
+    """Return for each node the partitions that it must fetch or compare, ascending, for one change of N.
 
-    These are the partitions of which it is a new replica. If the number of replicas falls, in total or in a
-    site, they are also those that it keeps, because a quorum of the remaining replicas need not meet every
-    old quorum.
+    Afterwards the node has all data that a read quorum of the old replicas has. These are the partitions of
+    which it is a new replica. If the number of replicas falls, in total or in a site, they are also those
+    that it keeps, because a quorum of the remaining replicas need not intersect every old quorum.
     """
     before = layout.before
     if before is None:

@@ -1,11 +1,12 @@
 """This node's own member record, and the admission of other nodes.
 
-The node writes its record at every start, and refutes other records with its id while it runs.
+The node writes its record at every start. While it runs, it refutes any other record with its id by a higher
+incarnation number, as in SWIM (``state.py``). ``membership.py`` calls this after every change.
 
-If another process has written the record, there are two cases. It may be an earlier incarnation of the node,
-which other nodes remember and this node does not. Then this node outbids the record once. Or a second process
-runs under the same id, and outbids this one in turn. If that goes on, the process with the greater actor
-stops. Both processes decide alike without asking each other.
+Such a record has two possible sources. It may be from an earlier run of this node, which other nodes remember
+and this node does not. Then one refutation is enough. Or a second process runs under the same id, and refutes
+this one in turn. If that continues, the process with the greater actor id stops. Both processes reach that
+decision without communicating.
 """
 
 from __future__ import annotations
@@ -38,26 +39,26 @@ class OwnRecord:
         WrongFormat: The node left the cluster with this directory, or has lived on another one since.
     """
 
-    def __init__(self, facts: NodeFacts, table: MemberTable, clock: Clock) -> None:
+    def __init__(self, node_info: NodeFacts, table: MemberTable, clock: Clock) -> None:
         self.fault = ""
         self.rivals = 0
-        self._facts = facts
+        self._facts = node_info
         self._table = table
         self._clock = clock
         self._outbid: dict[int, int] = {}
         self.record = Member(
-            facts.node,
-            facts.directory,
+            node_info.node,
+            node_info.directory,
             1,
-            facts.actor,
-            host=facts.host,
-            zone=facts.zone,
-            capacity=facts.capacity,
+            node_info.actor,
+            host=node_info.host,
+            zone=node_info.zone,
+            capacity=node_info.capacity,
             changed_ms=self._now_ms(),
-            shared=facts.shared,
+            shared=node_info.shared,
         )
-        if known := table.get(facts.node):
-            if reason := refusal(known, facts.directory):
+        if known := table.get(node_info.node):
+            if reason := refusal(known, node_info.directory):
                 raise WrongFormat(reason)
             self.record = raised(self.record, known)
         table.put(self.record)
@@ -73,7 +74,7 @@ class OwnRecord:
             )
 
     def depart(self) -> None:
-        """Publish that the node leaves for good."""
+        """Publish that the node leaves the cluster permanently."""
         if self.record.state != "left":
             self._write(departed(self.record, self._now_ms()))
 
@@ -91,7 +92,7 @@ class OwnRecord:
             )
 
     def hear(self, reason: str) -> None:
-        """Note that another node does not let this one in, and set ``fault`` if the refusal is final."""
+        """Note that a peer has refused this node's handshake, and set ``fault`` if the refusal is final."""
         if reason in final_refusals(self._facts.node) and not self.fault:
             self.fault = reason
 
@@ -100,8 +101,8 @@ class OwnRecord:
         self.fault = self.fault or reason
 
     def _duplicate(self, actor: int) -> str:
-        # An earlier incarnation outbids this run only if other nodes show several of its records, one after
-        # another.
+        # An earlier run overwrites this run's record repeatedly only if other nodes deliver several of its
+        # records, one after another.
         self._outbid[actor] = self._outbid.get(actor, 0) + 1
         if self._outbid[actor] > RIVALS_MAX and actor < self._facts.actor:
             return f"duplicate: another process runs as node {self._facts.node}"
@@ -116,7 +117,7 @@ class OwnRecord:
 
 
 def admission(identity: Identity, facts: NodeFacts, table: MemberTable, linked: Identity | None) -> str:
-    """Reason why a node that shakes hands is not let in, or ``""``.
+    """Return why a peer's handshake is refused, or ``""``.
 
     Args:
         identity: Identity of a node of this cluster, or of a joining node, which has no cluster id.

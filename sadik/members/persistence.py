@@ -1,7 +1,7 @@
-"""Stores members and layout for a node's next start.
+"""Persists the members and the layout as small named values, for a node's next start.
 
-Each member has a value, the layout has one together with its staged changes, and changes staged since then
-have another one. So a change writes little.
+Each member has a value of its own. The layout has one together with its staged changes, and changes staged
+since then have another one. So a change writes little.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from sadik.members.staging import LAYOUT_KEY, LayoutState
 from sadik.members.state import MemberTable
 
 MEMBERS: Final = "members"
-"""Name of the value with all members, which answers to JOIN have. Older versions stored it."""
+"""The name of the value with all members. Answers to JOIN use it, and older versions stored it."""
 MEMBER: Final = "member:"
 """First part of the name of each member's value; its id follows."""
 LAYOUT: Final = "layout"

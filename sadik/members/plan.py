@@ -1,4 +1,4 @@
-"""Plan of a layout change: replicas that move, demands that cannot be met, and the reason if it is refused.
+"""The plan of a layout change: the replicas that move, unmet constraints, and any reason to refuse it.
 
 plan = state.plan(partition_bytes=4096)
 plan.receives       # {"birch": 341, ...}: partitions that come to a node
@@ -41,11 +41,11 @@ class LayoutPlan:
         changes: The staged changes that a commit makes.
         receives: Number of partitions that each node receives; without nodes that receive none.
         partition_bytes: Size of one replica of a partition, on average; 0 if the size is unknown.
-        violations: Texts for people: the demands that the new layout does not meet, and the reasons for which
-            its data will wait. None of them prevents a commit.
+        violations: Messages for the operator: the constraints that the new layout does not meet, and the
+            reasons for which its rebalancing will wait. None of them prevents a commit.
         refusal: The reason why the plan cannot be committed, or empty.
         chances: ``chance_of_loss`` before and after.
-        shortages: A sentence for each node that has no room for its new data.
+        shortages: A sentence for each node that lacks the free space for its new data.
     """
 
     version: int
@@ -63,19 +63,19 @@ class LayoutPlan:
         """The changes in words, in the past tense."""
         joined = [change.node for change in self.changes if change.action == "join"]
         left = [change.node for change in self.changes if change.action == "leave"]
-        told = [
+        phrases = [
             f"{' and '.join(filter(None, (', '.join(nodes[:-1]), nodes[-1])))} {what}"
             for nodes, what in ((joined, "joined"), (left, "left"))
             if nodes
         ]
         for change in self.changes:
             if change.action == "replace":
-                told.append(f"{change.other} took the place of {change.node}")
+                phrases.append(f"{change.other} took the place of {change.node}")
             elif change.action == "weight":
-                told.append(f"{change.node} has capacity {change.capacity}")
+                phrases.append(f"{change.node} has capacity {change.capacity}")
             elif change.action == "placement":
-                told.append(f"the placement is {change.placement}")
-        return "; ".join(told)
+                phrases.append(f"the placement is {change.placement}")
+        return "; ".join(phrases)
 
     @property
     def name(self) -> str:
@@ -93,7 +93,7 @@ class LayoutPlan:
             dict(zip(layout.names, layout.held()[0].tolist(), strict=True))
             for layout in (self.before.by_node, self.after.by_node)
         ]
-        moves = sum(self.receives.values())
+        transfers = sum(self.receives.values())
         return {
             "version": self.version,
             "name": self.name,
@@ -109,8 +109,8 @@ class LayoutPlan:
                 }
                 for node in sorted({*held[0], *held[1]})
             ],
-            "moves": moves,
-            "bytes": moves * self.partition_bytes,
+            "moves": transfers,
+            "bytes": transfers * self.partition_bytes,
             "loss": {
                 "before": {"dead": self.before.width, "chance": self.chances[0]},
                 "after": {"dead": self.after.width, "chance": self.chances[1]},
@@ -176,10 +176,10 @@ def violations(layout: Layout) -> list[str]:
     """Describe a layout's shortcomings: too few nodes, hosts or zones, and uneven loads."""
     if not layout.nodes:
         return []
-    found: list[str] = []
+    problems: list[str] = []
     width, wanted = layout.width, layout.replicas
     if width < wanted:
-        found.append(f"{wanted} replicas are wanted and there are only {width} nodes")
+        problems.append(f"{wanted} replicas are wanted and there are only {width} nodes")
     bounds = SpreadBounds.of(layout.nodes, width)
     for word, groups, labels in (
         ("hosts", bounds.host_of, [node.host or node.node for node in layout.nodes]),
@@ -190,12 +190,12 @@ def violations(layout: Layout) -> list[str]:
         # If all nodes are in one zone, the operator has not asked for zones.
         if least < width and not (word == "zones" and total == 1):
             all_there_are = "all there are" if least == total else f"of {total}"
-            found.append(f"some partitions have their {width} replicas on {least} {word}, {all_there_are}")
-    found += [
+            problems.append(f"some partitions have their {width} replicas on {least} {word}, {all_there_are}")
+    problems += [
         f"host {host} is in several zones, so two replicas of a partition may meet on it"
         for host in _hosts_in_several_zones(layout)
     ]
-    return found + _uneven(layout, bounds)
+    return problems + _uneven(layout, bounds)
 
 
 def _distinct(labels: npt.NDArray[np.intp]) -> npt.NDArray[np.int64]:

@@ -2,8 +2,8 @@
 
 Every node computes the same lists.
 
-They are made by rendezvous hashing. A node's place among the fallbacks of a partition follows from a hash of
-node and partition, so it depends neither on the other nodes nor on earlier layouts.
+The fallbacks are ordered by rendezvous hashing. A node's rank among the fallbacks of a partition follows from
+a hash of node and partition, so it depends neither on the other nodes nor on earlier layouts.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""The proofs of forgetting that a data directory has stored. They reveal an old copy of a disk.
+"""The tombstone purge proofs that a data directory has stored, which expose an old copy of a disk.
 
-Every member stores a proof before any member forgets deletes by it (``node/purging/leader.py``). So a
-directory that lacks such a proof is an old copy. It may hold values whose deletes nobody remembers. A partial
-proof binds only the directories that took part in it.
+Every member stores a proof before any member purges tombstones by it (``node/purging/leader.py``). So a
+directory that lacks such a proof is an old copy, such as a disk snapshot. It may hold values whose tombstones
+are purged everywhere. Gossip carries the proofs, and ``membership.py`` refuses an old copy. A *partial*
+proof, made while some members were absent, binds only the directories that took part in it.
 
-Version 0.4.0 neither gossips nor preserves partial proofs. It does both for the last full proof, whose stamp
-no version needs after a restart. That stamp is therefore stored with the number of a later partial proof in
-its place, so a downgraded node can still be told from an old copy.
+Version 0.4.0 neither gossips nor preserves partial proofs. It does both for the last full proof, whose
+timestamp no version needs after a restart. That timestamp is therefore overwritten on disk with the number of
+any later partial proof, so that a downgraded node can still be distinguished from an old copy.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Proof(Packed, frozen=True, order=True):
 
 NO_PROOF: Final = Proof(0, 0)
 _PARTIAL_BASE: Final = 1 << 62
-"""This plus a partial proof's number replaces a stamp. It exceeds all real stamps, and may never change."""
+"""This plus a partial proof's number replaces a timestamp. It exceeds all real ones, and must not change."""
 
 
 def _last_number(recorded: Proof, partial: Proof) -> int:
@@ -80,12 +81,12 @@ class ProofRecord:
         store: Keeps a small value. Its StorageError ends ``record``, ``forget`` and ``save``.
         directory: The id of this data directory.
     Attributes:
-        recorded: The last proof that holds for this directory. A node that joins on an empty directory has
-            None, and takes the proof of the first member that it hears.
-        forgotten: The last proof by which some member forgets deletes.
+        recorded: The last full proof that holds for this directory. A node that joins on an empty directory
+            has None, and adopts the proof of the first member that it gossips with.
+        forgotten: The last full proof by which some member purges tombstones.
         partial: The last partial proof that this directory has stored.
-        purged_with: By directory, the last partial proof with it by which some member purges. A later proof
-            of all members removes the entry.
+        purged_with: By directory, the last partial proof in which it took part, and by which some member
+            purges. A later full proof removes the entry.
         horizon: Some member has purged below this timestamp without a proof: by age, or as a single node.
         is_alone: This node is the only replica of its keys, and purges at once. The flag is stored, so that
             ``horizon`` is raised even if the node crashes while others join it.
@@ -124,7 +125,7 @@ class ProofRecord:
 
     @property
     def purged_anywhere(self) -> int:
-        """The stamp below which some member may have purged tombstones."""
+        """The timestamp below which some member may have purged tombstones."""
         return max(proof.stamp for proof in (self.forgotten, *self.purged_with.values()))
 
     @property
@@ -133,22 +134,23 @@ class ProofRecord:
         return max(self.forgotten.stamp, self.purged_with.get(self._directory, NO_PROOF).stamp)
 
     def told(self) -> GossipedProofs | None:
+        """Return the proofs to gossip; None until this directory has adopted one."""
         if self.recorded is None:
             return None
         return GossipedProofs(self.recorded, self.forgotten, self.partial, self.purged_with, self.horizon)
 
-    def hear(self, told: GossipedProofs) -> bool:
+    def hear(self, gossiped: GossipedProofs) -> bool:
         """Learn the proofs of a member. Returns False if they show that this directory is an old copy."""
-        needed = told.purged_with.get(self._directory, NO_PROOF)
-        if self.recorded is None or (self.accepts_old_copy and self.recorded < told.forgotten):
-            self.recorded = told.recorded
+        needed = gossiped.purged_with.get(self._directory, NO_PROOF)
+        if self.recorded is None or (self.accepts_old_copy and self.recorded < gossiped.forgotten):
+            self.recorded = gossiped.recorded
         if self.accepts_old_copy:
             self.partial = max(self.partial, needed)
-        if self.recorded < told.forgotten or _last_number(self.recorded, self.partial) < needed.number:
+        if self.recorded < gossiped.forgotten or _last_number(self.recorded, self.partial) < needed.number:
             return False
-        self.forgotten, self._has_heard = max(self.forgotten, told.forgotten), True
-        self._merge(told.purged_with)
-        self.raise_horizon(told.horizon)
+        self.forgotten, self._has_heard = max(self.forgotten, gossiped.forgotten), True
+        self._merge(gossiped.purged_with)
+        self.raise_horizon(gossiped.horizon)
         return True
 
     def raise_horizon(self, stamp: int) -> None:
@@ -162,16 +164,20 @@ class ProofRecord:
             self.raise_horizon(written)
         self.is_alone = is_alone
 
-    def is_old_copy(self, directory: int, told: GossipedProofs) -> bool:
+    def is_old_copy(self, directory: int, gossiped: GossipedProofs) -> bool:
         """Return True if another member's directory lacks a proof in which it took part."""
         needed = self.purged_with.get(directory, NO_PROOF)
-        return told.recorded < self.forgotten or _last_number(told.recorded, told.partial) < needed.number
+        return (
+            gossiped.recorded < self.forgotten
+            or _last_number(gossiped.recorded, gossiped.partial) < needed.number
+        )
 
     def record(self, proof: Proof) -> None:
         self.recorded = proof
         self.save()
 
     def forget(self, proof: Proof) -> None:
+        """Store that tombstones are now purged by a full proof."""
         self.forgotten = proof
         self._merge({})
         self.save()
@@ -182,15 +188,16 @@ class ProofRecord:
         self.save()
 
     def forget_partial(self, directories: Iterable[int]) -> None:
+        """Store that tombstones are now purged by the last partial proof, in which these took part."""
         self._merge(dict.fromkeys(directories, self.partial))
         self.save()
 
     def _merge(self, purged_with: Mapping[int, Proof]) -> None:
-        latest, whole = dict(sorted([*self.purged_with.items(), *purged_with.items()])), self.forgotten
+        latest, full = dict(sorted([*self.purged_with.items(), *purged_with.items()])), self.forgotten
         self.purged_with = {
             directory: proof
             for directory, proof in latest.items()
-            if proof > whole or proof.stamp > whole.stamp
+            if proof > full or proof.stamp > full.stamp
         }
 
     def note_loss(self, now_ms: int) -> None:
@@ -202,7 +209,7 @@ class ProofRecord:
         recorded = self.recorded
         if recorded is not None and self.partial.number > recorded.number:
             recorded = Proof(recorded.number, _PARTIAL_BASE + self.partial.number)
-        now = _StoredProofs(
+        current = _StoredProofs(
             recorded,
             self.forgotten,
             self.lost_ms,
@@ -211,6 +218,6 @@ class ProofRecord:
             self.horizon,
             self.is_alone,
         )
-        if now != self._saved:
-            self._store(PROOFS, encode(now))
-            self._saved = now
+        if current != self._saved:
+            self._store(PROOFS, encode(current))
+            self._saved = current

@@ -1,6 +1,6 @@
-"""Tables with one record for each node.
+"""The base class of gossiped tables with one record per node: the members, and the rebalancing reports.
 
-Every node writes its own record, and the greatest record of a node wins.
+Every node writes its own record. A merge keeps each node's record with the highest rank.
 """
 
 from __future__ import annotations

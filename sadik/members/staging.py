@@ -41,7 +41,7 @@ from sadik.members.view import orders_of
 from sadik.parts import PLACEMENTS, PartGroup
 
 STAGED_MAX: Final = 2 * NODES_MAX
-"""The most changes that may be staged until the next commit. Changes that were taken back count, too."""
+"""The most changes that may be staged until the next commit. Reverted changes count, too."""
 
 _STAMP_MAX: Final = 1 << 63
 
@@ -103,10 +103,10 @@ def next_layout(
     )
     rows = assignment_of(placement.name, task, placements)
     counts = layout.processes | {
-        node: count for one in changes for node, count in joining_processes(one).items()
+        node: count for change in changes for node, count in joining_processes(change).items()
     }
-    facts = (layout.version + 1, layout.partitions, layout.replicas, nodes, rows)
-    after = Layout(*facts, placement=placement, seeds=tuple(seeds.items())).with_processes(counts)
+    fields = (layout.version + 1, layout.partitions, layout.replicas, nodes, rows)
+    after = Layout(*fields, placement=placement, seeds=tuple(seeds.items())).with_processes(counts)
     return replace(after, before=layout, step=COPYING) if layout.nodes else after
 
 
@@ -176,7 +176,7 @@ class LayoutState:
         return self._export
 
     def _all_staged(self) -> tuple[tuple[object, ...], ...]:
-        """All staged changes, packed, including those that were taken back."""
+        """All staged changes, packed, including the reverted ones."""
         return tuple(self._staged[node].packed for node in sorted(self._staged))
 
     def merge(self, data: bytes) -> bool:
@@ -194,34 +194,34 @@ class LayoutState:
             raise ProtocolError("a staged change with a stamp that no node gives")
         known = self.layout
         if shared.base and shared.base != known.digest:
-            # The layouts are brought together first.
+            # The changes were staged on another layout. They are merged once gossip has aligned the layouts.
             return False
         is_known = shared.base or shared.layout == known.encoded
-        theirs = known if is_known else Layout.decode(shared.layout)
-        if theirs.partitions != known.partitions:
-            raise ProtocolError(f"a layout of {theirs.partitions} partitions, not {known.partitions}")
-        if (theirs.mark, theirs.digest) < (known.mark, known.digest):
+        received = known if is_known else Layout.decode(shared.layout)
+        if received.partitions != known.partitions:
+            raise ProtocolError(f"a layout of {received.partitions} partitions, not {known.partitions}")
+        if (received.mark, received.digest) < (known.mark, known.digest):
             return False
-        changed = theirs is not known and theirs != known
+        changed = received is not known and received != known
         # Changes stay staged while their layout takes its steps, and while a bucket gets another N.
-        is_same = theirs.target == known.target or (theirs.resized and theirs.nodes == known.nodes)
+        is_same = received.target == known.target or (received.resized and received.nodes == known.nodes)
         staged = dict(self._staged) if is_same else {}
         for change in shared.staged:
-            mine = staged.get(change.node)
-            if mine is None or _rank(change) > _rank(mine):
+            existing = staged.get(change.node)
+            if existing is None or _rank(change) > _rank(existing):
                 staged[change.node] = change
         # Two nodes that stage at the same time may exceed the limit together, although each respects it.
         if len(staged) > 2 * STAGED_MAX:
             raise ProtocolError(f"more than {2 * STAGED_MAX} staged changes")
         if not changed and staged == self._staged:
             return False
-        self._set(theirs if changed else known, staged)
+        self._set(received if changed else known, staged)
         return True
 
     def stage(self, change: LayoutChange) -> None:
-        """Stage a change, in place of an earlier one for the same node. This sets the change's stamp.
+        """Stage a change, which replaces an earlier one for the same node. This sets its timestamp.
 
-        A change to the present placement takes back the staged change of the placement.
+        A change to the current placement reverts the staged change of the placement.
 
         Raises:
             InvalidRequest: The change does not fit the layout, or the other staged changes.
@@ -242,7 +242,7 @@ class LayoutState:
         self._put([change])
 
     def revert(self) -> None:
-        """Take back all staged changes."""
+        """Discard all staged changes."""
         self._put([LayoutChange("revert", change.node) for change in self.staged])
 
     def plan(self, partition_bytes: int = 0) -> LayoutPlan:
@@ -264,10 +264,10 @@ class LayoutState:
         layout, staged = self.layout, self.staged
 
         def work() -> None:
-            made = plan_of(layout, staged, self._placements)
-            orders_of(made.after)
+            plan = plan_of(layout, staged, self._placements)
+            orders_of(plan.after)
             if self.layout is layout and self.staged == staged:
-                self._plan = made
+                self._plan = plan
 
         return work if self._plan is None else lambda: None
 
@@ -281,8 +281,8 @@ class LayoutState:
             raise InvalidRequest(plan.refusal)
         if reason := vote(self, plan.version, plan.before.digest):
             raise InvalidRequest(reason)
-        made = set(plan.changes)
-        self._set(plan.after, {node: later for node, later in self._staged.items() if later not in made})
+        committed = set(plan.changes)
+        self._set(plan.after, {node: later for node, later in self._staged.items() if later not in committed})
         return self.layout
 
     def advance(self) -> None:

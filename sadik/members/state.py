@@ -1,22 +1,23 @@
-"""Members of the cluster: one record per node id, joined by a total order.
+"""The member table: one gossiped record per node id, merged by a total order.
 
-Each node writes its own record, and raises its *incarnation* each time. Of two records of one id, the one
-with the greater ``(incarnation, left, bytes)`` wins everywhere. So tables are equal after they have met, in
-whatever order.
+Each node writes its own record, and raises its *incarnation* number each time. Of two records of one id, the
+one with the greater ``(incarnation, left, bytes)`` wins everywhere. So tables converge in any order of
+merges. A node's record changes as follows::
 
-    each start            incarnation + 1, a new actor
-    meets another record  of its own id (an earlier run): above that one's incarnation
-    leaves                incarnation + 2**32, state ``left``
-    is removed            the same, written by another node as this one is down for good
+    the node starts                 incarnation + 1, and a new actor id
+    it sees another record of its   an incarnation above that record's, which is from an earlier run
+    own id
+    it leaves                       incarnation + 2**32, state ``left``
+    it is removed                   the same, written by another node, as this one is permanently down
 
-The leap makes leaving final. If a node is started again with the directory that it left with, or with a
-backup of this directory, it counts up from an old incarnation and stays below. An id may come back only with
-a new directory. The new record lists the former directories, and a node that comes with one of them is
-refused as outdated.
+The leap of 2**32 makes leaving final. If a node is started again with the data directory that it left with,
+or with a backup of this directory, it counts up from an old incarnation and stays below. An id may come back
+only with a new directory. The new record lists the former directories, and a node that comes with one of them
+is refused as outdated.
 
 The table does not say whether a node is up, because a failure is never a departure (Dynamo 4.8.1). Each node
-finds out by its own links whether another one is up, suspect or dead (``presence``). Times are for people. No
-decision depends on a clock.
+finds out by its own links whether another one is up, suspect or dead (``presence``). Times are only
+displayed. No decision depends on a clock.
 """
 
 from __future__ import annotations
@@ -102,25 +103,27 @@ def check_member(member: Member) -> None:
             Address.parse(address)
 
 
-def raised(mine: Member, known: Member) -> Member:
-    """Raise the record ``mine`` above ``known``, another record of the same id.
+def raised(own: Member, known: Member) -> Member:
+    """Raise the record ``own`` above ``known``, another record of the same id.
 
     The directory of ``known`` is listed as a former one.
     """
-    directories = [it for it in (*known.former, known.directory, *mine.former) if it != mine.directory]
+    directories = [
+        directory for directory in (*known.former, known.directory, *own.former) if directory != own.directory
+    ]
     former = tuple(dict.fromkeys(directories))[-FORMER_MAX:]
-    return msgspec.structs.replace(mine, incarnation=known.incarnation + 1, former=former)
+    return msgspec.structs.replace(own, incarnation=known.incarnation + 1, former=former)
 
 
 def departed(record: Member, now_ms: int) -> Member:
-    """Return the record of a node after it has left the cluster for good."""
+    """Return the record of a node after it has left the cluster permanently."""
     return msgspec.structs.replace(
         record, state="left", incarnation=record.incarnation + LEAVE_LEAP, changed_ms=now_ms
     )
 
 
 def refusal(known: Member | None, directory: int) -> str:
-    """Reason why a node with this directory is not let in, given the known record of its id, or ``""``."""
+    """Return why a node with this directory is refused, given the known record of its id, or ``""``."""
     if known is None:
         return ""
     has_left, is_older = final_refusals(known.node)
@@ -141,7 +144,7 @@ def final_refusals(node: NodeId) -> tuple[str, str]:
 
 
 def presence(member: Member, *, up: bool, down_ms: int) -> Presence:
-    """State of a member for people. ``down_ms`` is the time since the member could last be reached."""
+    """Return a member's state for display. ``down_ms`` is the time since it was last reachable."""
     if member.state == "left":
         return "left"
     if up:
@@ -196,9 +199,12 @@ class MemberTable(NodeRecordTable[Member]):
             self.put(record)
 
     def present(self) -> set[NodeId]:
-        """Nodes that did not leave for good. An idle node asks at each tick, so the result is cached."""
+        """Return the members that have not left. The result is cached, because even idle ticks need it."""
         if self._present[0] != self.summary.number:
-            self._present = self.summary.number, {one.node for one in self.records() if one.state != "left"}
+            self._present = (
+                self.summary.number,
+                {record.node for record in self.records() if record.state != "left"},
+            )
         return self._present[1].copy()
 
     @property
@@ -217,7 +223,7 @@ class MemberTable(NodeRecordTable[Member]):
         return self._join([record])
 
     def remove(self, node: NodeId, *, is_up: bool, in_layout: bool, now_ms: int) -> Member:
-        """Record that a node which is down has left for good; returns its record.
+        """Record that a node which is down has left permanently; returns its record.
 
         If the node ever comes back with its directory, it is refused. If it already has a new directory,
         which this node has not heard of yet, the node's next record wins over this one.

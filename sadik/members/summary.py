@@ -1,8 +1,8 @@
-"""The summary of a shared table. Two nodes compare their summaries to find the records that differ.
+"""The summary of a gossiped table, by which two nodes find the records that differ (``gossip.py``).
 
-Each record has a fingerprint, and its key hashes to a slot. The summary keeps the sum of all fingerprints,
-and a sum for each slot. Equal nodes compare 16 bytes. Other nodes compare 2 KB to find the records to send. A
-change costs the same in a table of any size.
+It is a hash tree of two levels. Each record has a fingerprint, and its key hashes to one of 256 slots. The
+summary keeps the sum of all fingerprints, and a sum for each slot. Equal nodes compare 16 bytes. Other nodes
+compare 2 KB to find the records to send. A change costs the same in a table of any size.
 
 Changes are numbered, so a peer that is nearly up to date gets only the latest ones.
 """
@@ -77,16 +77,16 @@ class TableSummary:
         return takewhile(lambda key: self._changes[key] > number, reversed(self._changes))
 
     def differing(self, theirs: bytes) -> list[bytes]:
-        """The keys of the first slots that differ from ``theirs``: up to ``RECORDS_MAX``, or one slot."""
-        found: list[bytes] = []
+        """Return the keys of the first slots whose sums differ: up to ``RECORDS_MAX``, or one whole slot."""
+        selected: list[bytes] = []
         for keys in self._differing(theirs):
-            if found and len(found) + len(keys) > RECORDS_MAX:
+            if selected and len(selected) + len(keys) > RECORDS_MAX:
                 break
-            found += keys
-        return found
+            selected += keys
+        return selected
 
-    def _differing(self, theirs: bytes) -> Iterator[dict[bytes, int]]:
+    def _differing(self, peer_slots: bytes) -> Iterator[dict[bytes, int]]:
         for number in sorted(self._slots):
             at = _SUM.size * number
-            if theirs[at : at + _SUM.size] != self._sums[at : at + _SUM.size]:
+            if peer_slots[at : at + _SUM.size] != self._sums[at : at + _SUM.size]:
                 yield self._slots[number]

@@ -1,6 +1,7 @@
-"""View: one layout and the nodes that are up, as one node sees them.
+"""The view: one layout and the nodes that are up, as one node sees them.
 
-A request takes one and keeps it to its end.
+``membership.py`` makes the views. A request takes the current one, and uses it until it ends. (The views that
+nodes exchange in ``node/takeover`` are something else.)
 
 A view is immutable, and a new one is made whenever the layout or a link changes. That must be cheap. So the
 layout caches all that depends on it alone, and ``targets`` are computed on first use and shared by equal
@@ -40,7 +41,8 @@ class Targets:
         live_primaries: uint8, shape (Q,): how many primaries are up.
         everywhere: Every node of the layout is a primary of every key.
         nodes, up, me, sites: As in ``View``.
-        also: While data moves, the nodes that writes must reach beside these; None where they are the same.
+        also: During rebalancing, the second set of replicas in which writes need a quorum; None if both sets
+            are the same.
     """
 
     n: int
@@ -136,15 +138,15 @@ class View:
         zones = layout.zones
         own = [zones[me]] if me in zones else []
         self.site_names = tuple(dict.fromkeys([*(nearest or own), *sorted({*zones.values()})]))
-        places = {site: number for number, site in enumerate(self.site_names)}
-        self.sites = tuple([places[zones[name]] for name in self.nodes])
+        site_numbers = {site: number for number, site in enumerate(self.site_names)}
+        self.sites = tuple([site_numbers[zones[name]] for name in self.nodes])
         self._shift = np.uint16(16 - self.partition_bits)
         self._targets: dict[tuple[Copies, Copies], Targets] = {}
         # By bucket: the N for reads, and the second N that writes must satisfy, too.
         is_copying = layout.step == COPYING
         self._resized = {
-            one.bucket: (one.before, one.after) if is_copying else (one.after, one.before)
-            for one in layout.resized
+            resized.bucket: (resized.before, resized.after) if is_copying else (resized.after, resized.before)
+            for resized in layout.resized
         }
 
     def partition_of(self, digest: bytes | bytearray) -> int:
@@ -185,10 +187,12 @@ class View:
             min(reads, most) if isinstance(reads, int) else reads,
             min(writes, most) if isinstance(writes, int) else writes,
         )
-        found = self._targets.get(wanted)
-        if found is None:
-            found = self._targets[wanted] = _make_targets(self.layout, self.up, self.me, self.sites, *wanted)
-        return found
+        targets = self._targets.get(wanted)
+        if targets is None:
+            targets = self._targets[wanted] = _make_targets(
+                self.layout, self.up, self.me, self.sites, *wanted
+            )
+        return targets
 
     def owners(self, partition: int, copies: Copies, bucket: bytes = b"") -> tuple[NodeId, ...]:
         """The primaries of a partition in a bucket. While data moves, they are those of both layouts."""
@@ -211,23 +215,26 @@ def orders_of(layout: Layout) -> tuple[Order, Order | None]:
         return layout.order, None
     numbers = {name: number for number, name in enumerate(layout.everybody)}
     orders = {}
-    for one in (layout, layout.before):
-        orders[one] = np.array([numbers[name] for name in one.names], dtype=np.uint16)[one.order]
-        orders[one].flags.writeable = False
+    for side in (layout, layout.before):
+        orders[side] = np.array([numbers[name] for name in side.names], dtype=np.uint16)[side.order]
+        orders[side].flags.writeable = False
     first = orders.pop(layout.reading)
     return first, orders.popitem()[1]
 
 
 @lru_cache(maxsize=32)
 def _order_by_site(layout: Layout, copies: str, *, then: bool) -> tuple[Order, int]:
-    sides = (layout.reading, *(one for one in (layout.before, layout) if one not in (None, layout.reading)))
+    sides = (
+        layout.reading,
+        *(other for other in (layout.before, layout) if other not in (None, layout.reading)),
+    )
     side = sides[then and layout.before is not None]
     assert side is not None
     order, count = order_by_site(side, copies)
     numbers = {name: number for number, name in enumerate(layout.everybody)}
-    found = np.array([numbers[name] for name in side.names], dtype=np.uint16)[order]
-    found.flags.writeable = False
-    return found, count
+    renumbered = np.array([numbers[name] for name in side.names], dtype=np.uint16)[order]
+    renumbered.flags.writeable = False
+    return renumbered, count
 
 
 def order_by(layout: Layout, copies: Copies, *, then: bool = False) -> tuple[Order, int]:
@@ -250,10 +257,10 @@ def _make_targets(
     targets = _targets_of(*order_by(layout, copies), layout.everybody, up, me, sites)
     if layout.before is None:
         return targets
-    beside = _targets_of(*order_by(layout, also, then=True), layout.everybody, up, me, sites)
-    if targets.n == beside.n and _have_same_replicas(layout, copies, also):
+    second = _targets_of(*order_by(layout, also, then=True), layout.everybody, up, me, sites)
+    if targets.n == second.n and _have_same_replicas(layout, copies, also):
         return targets
-    return replace(targets, also=beside)
+    return replace(targets, also=second)
 
 
 @lru_cache(maxsize=32)

@@ -1,10 +1,10 @@
-"""Votes on a commit.
+"""Voting on a commit of the layout, for ``commits.py``.
 
 A majority of the nodes of the current layout confirms that this layout is still the one they know.
 
-If there were two commits of one version, all nodes would choose the same one. But the work of one
-administrator would be lost, and with it all writes that only the other layout can find. So a node that has
-agreed to one commit holds its vote for a while.
+If there were two commits of one version, all nodes would choose the same one. But the work of one operator
+would be lost, and with it all writes that only the losing layout can find. So a node that has agreed to one
+commit holds its vote for a while.
 """
 
 from __future__ import annotations
@@ -60,15 +60,15 @@ class LayoutVoter:
         if version == self._version and asker != self._holder and now_ns < self._until_ns:
             return f"node {self._holder} is about to commit version {version}"
         if (version, asker) != (self._version, self._holder) or now_ns >= self._until_ns:
-            # A repeated question of the same node does not prolong the hold. Otherwise a node that asks the
-            # others one after another would wait for ever.
+            # A repeated request of the same node does not prolong the hold. Otherwise a node that asks the
+            # others one after another would wait forever.
             self._until_ns = now_ns + VOTE_HOLD_MS * 1_000_000
         self._version, self._holder = version, asker
         return ""
 
 
 def missed(layout: Layout, version: int, reasons: Mapping[NodeId, str]) -> QuorumMissed | None:
-    """The error of a commit, from each node's reason not to agree; None if enough nodes agree."""
+    """Return the error of a commit, given each node's objection or ``""``; None if a majority agrees."""
     against = tuple((node, reason) for node, reason in reasons.items() if reason)
     agreed = len(reasons) - len(against)
     if agreed >= layout.majority:

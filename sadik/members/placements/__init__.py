@@ -6,9 +6,9 @@ A placement gets a ``Task``, and returns a list of node numbers for each partiti
         count = len(task.nodes)
         return [[(partition + step) % count for step in range(count)] for partition in range(task.partitions)]
 
-The replicas are the first nodes of each list that hosts and zones allow. So a placement that lists all nodes
-needs to know nothing of them. Only the node that makes a plan calls the placement, because the layout carries
-the result.
+The replicas are the first nodes of each list that the spreading over hosts and zones allows. So a placement
+that lists all nodes needs to know nothing about hosts and zones. Only the node that makes a plan calls the
+placement, because the layout carries the result.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class Placement(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         name: An entry point of ``sadik.placements``.
-        vnodes: The number of places that a node has, such as tokens; 0 for none.
+        vnodes: The number of virtual nodes per node, such as tokens or copysets; 0 for none.
     """
 
     name: str = "balanced"
@@ -39,9 +39,9 @@ class Placement(msgspec.Struct, frozen=True, array_like=True):
         placements.check(name)
         if vnodes == 0:
             raise InvalidRequest(f"vnodes must be 1 to {VNODES_MAX}, not 0")
-        made = cls(name, vnodes or _VNODES_DEFAULT.get(name, 0))
-        made.check()
-        return made
+        placement = cls(name, vnodes or _VNODES_DEFAULT.get(name, 0))
+        placement.check()
+        return placement
 
     def check(self) -> None:
         """Raise ``InvalidRequest`` if no layout may name this placement. It need not be installed."""

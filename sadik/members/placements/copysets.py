@@ -1,11 +1,11 @@
-"""Copysets: few different sets of nodes hold all partitions, so some dead nodes are seldom such a set.
+"""Copyset placement: uses few distinct replica sets, so that random failures seldom hit a whole set.
 
 Each node is in about ``vnodes`` sets. The paper makes its sets from that many permutations of equal nodes.
-Here they must also respect hosts, zones and capacities, and outlast a change, so there are three steps:
+Here they must also respect hosts, zones and capacities, and survive layout changes, so there are three steps:
 
 1. The balanced assignment places the sets as if each were one partition. It starts from the old sets.
 2. Each set gets a number of partitions, so that each node comes near to its share.
-3. Each partition goes to a set that has room, and has the most of its old replicas.
+3. Each partition goes to the set with free capacity that has the most of its old replicas.
 
 Source: Cidon et al., "Copysets: Reducing the Frequency of Data Loss in Cloud Storage" (USENIX ATC 2013).
 """
@@ -98,8 +98,8 @@ def _sizes(sets: Matrix, due: Matrix, partitions: int) -> Matrix:
         excess += steps[giver, taker]
 
 
-def _set_of_each(before: Matrix, sets: Matrix, room: Matrix, shuffled: list[int], nodes: int) -> Matrix:
-    """The set of each partition. Partitions that keep more replicas choose first. Uses up ``room``."""
+def _set_of_each(before: Matrix, sets: Matrix, capacity: Matrix, shuffled: list[int], nodes: int) -> Matrix:
+    """Choose each partition's set, using up ``capacity``. Those that keep more replicas choose first."""
     # The last row stands for FREE.
     is_in = np.zeros((nodes + 1, len(sets)), dtype=np.int8)
     is_in[sets, np.arange(len(sets))[:, None]] = 1
@@ -107,15 +107,15 @@ def _set_of_each(before: Matrix, sets: Matrix, room: Matrix, shuffled: list[int]
     for least in range(min(before.shape[1], sets.shape[1]), -1, -1):
         for partition in shuffled:
             if chosen[partition] == FREE:
-                offers = room * (is_in[before[partition]].sum(axis=0) >= least)
+                offers = capacity * (is_in[before[partition]].sum(axis=0) >= least)
                 if offers[best := offers.argmax()]:
                     chosen[partition] = best
-                    room[best] -= 1
+                    capacity[best] -= 1
     return chosen
 
 
 def _in_old_places(old: list[int], new: list[int]) -> list[int]:
-    """Order the nodes ``new`` so that kept nodes stay in their columns. Fewer copies use the first ones."""
+    """Order the nodes ``new`` so that kept nodes stay in their columns, as a lower N uses the first ones."""
     kept = [node if node in new else FREE for node in (old + [FREE] * len(new))[: len(new)]]
     others = (node for node in new if node not in kept)
     return [next(others) if node == FREE else node for node in kept]

@@ -17,7 +17,7 @@ from sadik.parts import PLACEMENTS, PartGroup
 Matrix = npt.NDArray[np.int64]
 
 _PART_PLACES: Final = 1 << 16
-"""Partitions times nodes that are handled at once. Other threads wait while a step of numpy runs."""
+"""The most partitions times nodes in one numpy call, because such a call blocks other threads."""
 
 
 class PlacementFailed(InvalidRequest):
@@ -89,7 +89,7 @@ def _first_allowed(ranks: Matrix, bounds: SpreadBounds, first: int) -> Matrix:
     """The replicas of some partitions.
 
     Args:
-        ranks: Each node's place in each list. A node that is not listed has the number of nodes.
+        ranks: Each node's index in each list. An unlisted node has the number of nodes as its rank.
         first: The number of the first of these partitions.
     """
     partitions, count = ranks.shape

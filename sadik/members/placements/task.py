@@ -1,4 +1,4 @@
-"""The task that a placement gets."""
+"""The input that a placement strategy gets (see ``__init__.py``)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Task:
     """The input of a placement.
 
     Attributes:
-        nodes: Sorted by name. A node's place here is its number. Each has ``node`` (its name), ``host``,
+        nodes: Sorted by name. A node's index here is its number. Each has ``node`` (its name), ``host``,
             ``zone`` and ``capacity`` (100 by default).
         seeds: The text that a placement should hash for each node. It is the node's name, or the seed of the
             node that it has replaced, so that it inherits the partitions.

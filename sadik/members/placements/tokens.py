@@ -46,9 +46,9 @@ def as_document(layout: Layout) -> dict[str, Any]:
     """JSON document with all tokens of a layout."""
     ring = ring_of(layout)
     arrays = (ring.tokens.astype("<u8"), ring.owners.astype("<u2")) if ring else (b"", b"")
-    tokens, owners = (base64.b64encode(bytes(one)).decode() for one in arrays)
-    facts = {"version": layout.version, **layout.placement.as_document()}
-    return {**facts, "nodes": list(layout.by_node.names), "tokens": tokens, "owners": owners}
+    tokens, owners = (base64.b64encode(bytes(array)).decode() for array in arrays)
+    header = {"version": layout.version, **layout.placement.as_document()}
+    return {**header, "nodes": list(layout.by_node.names), "tokens": tokens, "owners": owners}
 
 
 def token_counts(nodes: Sequence[LayoutNode], vnodes: int) -> list[int]:
