@@ -60,7 +60,7 @@ async def woken(event: asyncio.Event, after_s: float | None) -> None:
 
 
 async def until(condition: Callable[[], bool], timeout_ms: int, interval_s: float = _POLL_INTERVAL_S) -> bool:
-    """Return True once a condition holds, or False when the time is over."""
+    """Poll a condition. Returns True once it holds, or False after the timeout."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_ms / 1000):
             while not condition():  # noqa: ASYNC110  An event would cost each request something.

@@ -1,6 +1,15 @@
-"""The background work of the log engine, in bounded steps.
+"""The background work of the log engine, in bounded steps. ``LogEngine.maintain`` calls it.
 
-The jobs have this order: copy unproven tails, drop retired spaces from the index, compact, write snapshots.
+A job is a generator that yields the bytes that it has processed. One job runs at a time, chosen in this
+order:
+
+1. Copy the *tails*: the records of earlier runs that are not known to have been synced (``recovery.py``).
+
+2. *Sweep*: drop the keys of retired spaces from the index.
+
+3. Compact segments (``compaction.py``).
+
+4. Write index snapshots (``snapshot.py``).
 """
 
 from __future__ import annotations
@@ -22,7 +31,7 @@ _SHRINK_SLOTS: Final = 1 << 17
 """The slots of the index that one step may shrink, which takes a millisecond or two."""
 _SWEEP_STEP_NS: Final = 2_000_000
 _SWEEP_STEPS_MAX: Final = 1000
-"""After so many steps a sweep gives way to compaction, even if retired keys are left."""
+"""After this many steps a sweep yields to compaction, even if retired keys are left."""
 
 _LARGE_RECORDS = 10_000
 
@@ -34,7 +43,7 @@ class Maintenance:
         tails: The records of earlier runs that are not known to be durable. They are copied at the open, or
             later if the disk was full.
         tails_durable: The tails are synced in place, so compaction may drop the records that they replace.
-        waits: The job cannot go on before a sync.
+        waits: The current job cannot continue before a sync.
     """
 
     def __init__(self, log: Log, *, segment_bytes_max: int, tails: list[Tail]) -> None:
@@ -49,7 +58,7 @@ class Maintenance:
         self._has_swept = False
 
     def step(self, bytes_max: int) -> bool:
-        """Move about ``bytes_max`` bytes; True when more can be done at once.
+        """Process about ``bytes_max`` bytes. Returns True if more can be done right away.
 
         Raises:
             ColdRead: The job continues once that data is fetched.
@@ -71,7 +80,7 @@ class Maintenance:
             except StopIteration:
                 self._job = None
                 self.waits = False
-                # Even a job of no bytes has cost something.
+                # Count at least one byte, because even a job that moved nothing has taken time.
                 moved += 1
                 continue
             except StorageFailed:
@@ -88,17 +97,17 @@ class Maintenance:
         log = self._log
         for writer in log.writers:
             writer.segment.size = writer.tail
-        figures = [log.index.live(handle) for handle in log.segments]
+        live_counts = [log.index.live(handle) for handle in log.segments]
         return Statistics(
             engine="log",
             keys=len(log.index),
-            stored_bytes=sum(made.size for made in log.segments.values()),
-            live_bytes=sum(live for _, live, _ in figures),
+            stored_bytes=sum(member.size for member in log.segments.values()),
+            live_bytes=sum(live for _, live, _ in live_counts),
             index_bytes=log.index.bytes_used(),
             segments=len(log.segments),
             corrupt_records=log.corrupt_records,
             corrupt_bytes=log.corrupt_bytes,
-            quarantined_segments=sum(made.damaged for made in log.segments.values()) + log.foreign,
+            quarantined_segments=sum(member.damaged for member in log.segments.values()) + log.foreign,
             writable=failure is None,
             details={
                 "torn_bytes": log.torn_bytes,
@@ -123,7 +132,7 @@ class Maintenance:
                 return self.copy_tails()
             if not self.tails_durable:
                 return None
-        # The sweep comes first, because compaction takes every key in the index for live.
+        # The sweep comes first, because compaction treats every key in the index as live.
         self._has_swept = not self._has_swept and self._log.index.sweep(0)
         if self._has_swept:
             return self._sweep()
@@ -131,14 +140,19 @@ class Maintenance:
         job = self.compactor.next_job(busy)
         if job is not None:
             return job
-        for made in sorted(self._log.segments.values(), key=number_of):
-            if self._wants_snapshot(made) and made.handle not in busy:
-                return write_snapshot(self._log, made)
+        for candidate in sorted(self._log.segments.values(), key=number_of):
+            if self._wants_snapshot(candidate) and candidate.handle not in busy:
+                return write_snapshot(self._log, candidate)
         return self._sweep() if self._log.index.sweep(0) else None
 
-    def _wants_snapshot(self, made: Segment) -> bool:
+    def _wants_snapshot(self, candidate: Segment) -> bool:
         # The header of a segment without records may not be durable, but a snapshot would say that it is.
-        return made.sealed and made.end > DATA_START and not made.indexed and not made.damaged
+        return (
+            candidate.sealed
+            and candidate.end > DATA_START
+            and not candidate.indexed
+            and not candidate.damaged
+        )
 
     def _sweep(self) -> Generator[int, None, None]:
         """Drop the keys of retired spaces from the index, some milliseconds at a time."""
@@ -179,7 +193,7 @@ class Maintenance:
             log.seal(target.writer)
 
     def _with_room(self, target: CopyTarget, length: int) -> CopyTarget:
-        """Return ``target`` if it has room for ``length`` more bytes. Otherwise seal it, and make another."""
+        """Return ``target`` if ``length`` more bytes fit. Otherwise seal it, and return a new one."""
         if target.writer is not None:
             if target.writer.tail + length <= target.room:
                 return target
@@ -188,13 +202,13 @@ class Maintenance:
 
     def write_snapshots(self, sync: Callable[[], None]) -> None:
         """Write the missing snapshots of the newest segments, for up to 1 GiB of the log."""
-        left = _CLOSE_SNAPSHOT_BYTES
-        for made in sorted(self._log.segments.values(), key=number_of, reverse=True):
-            left -= made.size
-            if left < 0:
+        bytes_left = _CLOSE_SNAPSHOT_BYTES
+        for candidate in sorted(self._log.segments.values(), key=number_of, reverse=True):
+            bytes_left -= candidate.size
+            if bytes_left < 0:
                 break
-            if self._wants_snapshot(made):
-                for step in write_snapshot(self._log, made):
+            if self._wants_snapshot(candidate):
+                for step in write_snapshot(self._log, candidate):
                     if step == WAIT:
                         sync()
         sync()
@@ -207,7 +221,7 @@ class Maintenance:
         self._sync_in_place([tail for tail in self.tails if tail.has_new_steps])
 
     def sync_tails(self) -> None:
-        """Make the tails durable where they are, if there was no room to copy them.
+        """Make the tails durable in place, if there was no space to copy them.
 
         Raises:
             StorageFailed: They cannot be made durable.
@@ -238,8 +252,8 @@ class Maintenance:
 def _rewrite(file: File, tail: Tail) -> bool:
     """Write a tail over itself, so that its pages are dirty again. Returns whether that has worked.
 
-    It fails on a full copy-on-write disk. It also stops at a read error, whose zeros must not be written
-    back.
+    It fails on a full copy-on-write disk. It also stops at a read error, because the zeros that the reader
+    substitutes must not be written back.
     """
     reader = SpanReader(file)
     try:

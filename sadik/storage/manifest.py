@@ -1,11 +1,11 @@
 """The manifest lists the segments that a log must have, and holds a copy of the system table.
 
-Without the list, nobody would notice a missing file. A sync round writes the manifest after all listed data
-is durable. A segment is deleted only when the manifest on disk no longer requires it. So no crash can take a
-required file.
+Without the list, a missing file would go unnoticed. A sync round writes the manifest after all listed data is
+durable. A segment is deleted only when the manifest on disk no longer requires it. So a crash never leaves a
+required file missing.
 
-The file has two halves, which are written in turn. So a new manifest needs no new space, and segments can be
-deleted on a full disk. ``docs/inside/segment-format.md`` gives the bytes.
+The file is double-buffered: its two halves are overwritten alternately. So a new manifest needs no new space,
+and segments can be deleted on a full disk. ``docs/inside/segment-format.md`` specifies the format.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ _CRC: Final = struct.Struct("<I")
 _BLOCK_BYTES: Final = 4096
 RUNS_APART_MAX: Final = 1 << 16
 SEGMENTS_MAX: Final = (1 << 16) - 1
-"""The most segments in one log, because the index has 16 bits for a segment."""
+"""The maximum number of segments in one log, because the index has 16 bits for a segment."""
 
 
 class ListedSegment(NamedTuple):
     """The entry of one segment in a manifest.
 
     Attributes:
-        end: The least size that the file must have, or 0 if it may be missing.
+        end: The minimum size that the file must have, or 0 if the file may be missing.
         seq_after: A bound above all sequence numbers in the segment, or 0 while it may get more records.
     """
 
@@ -52,7 +52,7 @@ class ListedSegment(NamedTuple):
 
 
 class ListedValue(NamedTuple):
-    """A value of the system table; empty when the name is forgotten."""
+    """A value of the system table. It is empty if the name was removed."""
 
     seq: int
     name: bytes
@@ -63,12 +63,14 @@ class Manifest(NamedTuple):
     """The segments and system values of a log at one moment.
 
     Attributes:
-        generation: One more than that of the manifest before.
+        generation: One more than that of the previous manifest.
         number_next: No segment had this number or a greater one.
-        run: The number of the engine's run that wrote the manifest.
+        run: The number of the engine's run, from one open to the next, that wrote the manifest.
         doubt_below: Usually 0. After the loss of a manifest any segment may be missing. Absent keys, and keys
-            with a smaller sequence number than this, are then in doubt until the loss is accepted.
-        whole: All segments and system values are listed; else there was no room, or some were unreadable.
+            with a smaller sequence number than this, are then unverified: they are errors until the loss is
+            accepted.
+        whole: All segments and system values are listed. Otherwise there was no space, or some were
+            unreadable.
     """
 
     generation: int
@@ -85,8 +87,8 @@ class Manifest(NamedTuple):
         for seq, name, value in self.system:
             parts += [_VALUE.pack(seq, len(name), len(value)), name, value]
         length = _HEAD.size + sum(map(len, parts))
-        facts = (self.generation, length, self.number_next, self.run, self.doubt_below, self.whole)
-        data = b"".join([_HEAD.pack(_MAGIC, *facts, len(self.segments), len(self.system)), *parts])
+        fields = (self.generation, length, self.number_next, self.run, self.doubt_below, self.whole)
+        data = b"".join([_HEAD.pack(_MAGIC, *fields, len(self.segments), len(self.system)), *parts])
         return data + _CRC.pack(segment.crc32c(data))
 
     @classmethod
@@ -103,22 +105,22 @@ class Manifest(NamedTuple):
             raise CorruptRecord("the manifest fails its check")
         if count > SEGMENTS_MAX:
             raise CorruptRecord(f"the manifest lists {count} segments, and the limit is {SEGMENTS_MAX}")
-        at, segments, system = _HEAD.size, [], []
+        offset, segments, system = _HEAD.size, [], []
         try:
             for _ in range(count):
-                header, end, after = _SEGMENT.unpack_from(data, at)
+                header, end, after = _SEGMENT.unpack_from(data, offset)
                 segments.append(ListedSegment(SegmentHeader.decode(header), end, after))
-                at += _SEGMENT.size
+                offset += _SEGMENT.size
             for _ in range(values):
-                seq, name_length, value_length = _VALUE.unpack_from(data, at)
-                at += _VALUE.size
-                middle = at + name_length
-                system.append(ListedValue(seq, data[at:middle], data[middle : middle + value_length]))
-                at = middle + value_length
+                seq, name_length, value_length = _VALUE.unpack_from(data, offset)
+                offset += _VALUE.size
+                middle = offset + name_length
+                system.append(ListedValue(seq, data[offset:middle], data[middle : middle + value_length]))
+                offset = middle + value_length
         except struct.error:
             raise CorruptRecord("the manifest is shorter than it declares") from None
-        numbers = [doubt_below, *(it.seq_after for it in segments), *(it.seq for it in system)]
-        is_oversized = any(it.end >= SEGMENT_BYTES_LIMIT for it in segments)
+        numbers = [doubt_below, *(entry.seq_after for entry in segments), *(it.seq for it in system)]
+        is_oversized = any(entry.end >= SEGMENT_BYTES_LIMIT for entry in segments)
         if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
             raise CorruptRecord("the manifest has an impossible number")
         return cls(generation, number_next, run, doubt_below, segments, system, bool(whole))

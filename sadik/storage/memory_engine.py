@@ -64,20 +64,20 @@ class MemoryStore(RecordStore):
                 self.spaces.add(footprint(record))
                 self._records[digest] = record
             before = {0, old.space} if old is not None else set()
-            now = {0, record.space} if record is not None else set()
-            for space in now - before:
+            after = {0, record.space} if record is not None else set()
+            for space in after - before:
                 self._digests_by_space[space].add(digest)
-            for space in before - now:
+            for space in before - after:
                 self._digests_by_space[space].drop(digest)
 
     def walk(self, after: bytes, stop: bytes, count: int, bytes_max: int, space: int = 0) -> list[Entry]:
         entries = []
-        taken = 0
+        value_bytes = 0
         for digest in self._digests_by_space[space].between(after, stop, count):
             record = self._records[digest]
             entries.append(Entry(digest, record.space, record.flags, record.name, record.value))
-            taken += len(record.value)
-            if taken >= bytes_max:
+            value_bytes += len(record.value)
+            if value_bytes >= bytes_max:
                 break
         return entries
 
@@ -100,7 +100,7 @@ class MemoryStore(RecordStore):
 
 
 class _SortedDigests:
-    """A set of digests that is put in order when it is read.
+    """A set of digests that is sorted lazily, when it is read.
 
     Sorting a sorted list with new items at its end is a merge, so writes between two scans cost O(keys), not
     O(keys log keys).

@@ -1,4 +1,4 @@
-"""Compares the segment files with the manifest, to find missing files and those of another log."""
+"""Part of recovery: compares the segment files with the manifest, to find missing and foreign ones."""
 
 from __future__ import annotations
 
@@ -26,29 +26,29 @@ def put_back_missing(log: Log, manifest: Manifest, numbers: Collection[int]) -> 
     Args:
         numbers: The numbers of the segment files that exist.
     Returns:
-        Headers of these files, and of others that have lost theirs, by number.
+        The manifest's headers for these files, and for others whose header is unreadable, by number.
     Raises:
-        WrongFormat: A file is of another directory. Nothing was changed.
+        WrongFormat: A file belongs to another directory. Nothing was changed.
         OSError: A file cannot be read or made.
     """
-    found = _read_headers(log, numbers)
-    known = {one.header.salt for one in manifest.segments}
-    for number, header in found.items():
-        if header.salt not in known and not manifest.is_own(header):
+    on_disk = _read_headers(log, numbers)
+    listed_salts = {listed.header.salt for listed in manifest.segments}
+    for number, header in on_disk.items():
+        if header.salt not in listed_salts and not manifest.is_own(header):
             raise WrongFormat(
                 f"{log.path(segment_name(number))} is another directory's, by {MANIFEST_FILE}. "
                 "Nothing was changed: move the file away and start again"
             )
-    salts = {header.salt for header in found.values()}
-    free = max([*numbers, manifest.number_next])
+    salts = {header.salt for header in on_disk.values()}
+    number_last = max([*numbers, manifest.number_next])
     headers = {}
     for header, end, _ in manifest.segments:
         if not end or header.salt in salts:
             continue
-        if header.number in found:
-            # Another segment has its name.
-            free += 1
-            header = replace(header, number=free)
+        if header.number in on_disk:
+            # Another segment has this one's file name, so give it a new number.
+            number_last += 1
+            header = replace(header, number=number_last)
         if header.number not in numbers:
             close_quietly(log.files.open(log.path(segment_name(header.number)), create=True))
             log.directory_changed = True
@@ -58,7 +58,7 @@ def put_back_missing(log: Log, manifest: Manifest, numbers: Collection[int]) -> 
 
 def _read_headers(log: Log, numbers: Collection[int]) -> dict[int, SegmentHeader]:
     """The readable headers of some segment files, by their numbers."""
-    found = {}
+    headers = {}
     for number in numbers:
         file = log.files.open(log.path(segment_name(number)))
         try:
@@ -66,8 +66,8 @@ def _read_headers(log: Log, numbers: Collection[int]) -> dict[int, SegmentHeader
         finally:
             close_quietly(file)
         if header is not None:
-            found[number] = header
-    return found
+            headers[number] = header
+    return headers
 
 
 def read_header(reader: SpanReader, size: int, snapshot: Snapshot | None) -> SegmentHeader | None:

@@ -1,4 +1,4 @@
-"""The base class of all engines but the log. It handles batches, tickets, counts and failures.
+"""The base class of all engines except the log. It handles batches, tickets, counts and failures.
 
 ``RecordEngine`` turns the contract of ``engine.py`` into a few operations on records: fetch them, apply
 changes, and walk in order. A ``RecordStore`` performs them: on objects for ``MemoryEngine``, and on bytes for
@@ -95,7 +95,7 @@ class RecordStore(ABC):
 
     @abstractmethod
     def apply_system(self, name: bytes, value: bytes) -> None:
-        """Store a system value; empty forgets it. Raises as ``apply``."""
+        """Store a system value, or remove it if the value is empty. Raises as ``apply``."""
 
     @abstractmethod
     def system(self) -> list[tuple[bytes, bytes]]:
@@ -103,7 +103,7 @@ class RecordStore(ABC):
 
     @abstractmethod
     def release(self) -> None:
-        """Give back memory, files and locks."""
+        """Release memory, files and locks."""
 
     @abstractmethod
     def flush(self) -> None:
@@ -145,22 +145,26 @@ class RecordEngine:
 
     def __fetch_live(self, digests: Iterable[bytes]) -> Iterator[Record | Unreadable | None]:
         """Fetch records, and give None for those of retired spaces."""
-        for one in self.__store.fetch(digests):
-            yield None if isinstance(one, Record) and self.__store.spaces.is_garbage(one.space) else one
+        for record in self.__store.fetch(digests):
+            yield (
+                None
+                if isinstance(record, Record) and self.__store.spaces.is_garbage(record.space)
+                else record
+            )
 
     def read_batch(self, count: int, digests: Buffer, bytes_max: int = VALUE_BYTES_MAX) -> ReadBatch:
         self.__check_open()
         raw = bytes(_items(digests, count, DIGEST_BYTES, "digests"))
         keys = (raw[start : start + DIGEST_BYTES] for start in range(0, len(raw), DIGEST_BYTES))
         status, data, offsets = bytearray(), bytearray(), [0]
-        for found in self.__fetch_live(keys):
-            if isinstance(found, Record):
-                if status and len(data) + len(found.value) > bytes_max:
+        for record in self.__fetch_live(keys):
+            if isinstance(record, Record):
+                if status and len(data) + len(record.value) > bytes_max:
                     break
                 status.append(STORED)
-                data += found.value
+                data += record.value
             else:
-                status.append(ABSENT if found is None else ERROR)
+                status.append(ABSENT if record is None else ERROR)
             offsets.append(len(data))
         return ReadBatch(len(status), status, data, bytearray(struct.pack(f"<{len(offsets)}q", *offsets)))
 
@@ -198,10 +202,10 @@ class RecordEngine:
 
     def get(self, digest: Buffer) -> bytes | None:
         self.__check_open()
-        (found,) = self.__fetch_live([_checked_digest(digest)])
-        if isinstance(found, Unreadable):
-            raise CorruptRecord(f"{bytes(digest).hex()}: {found.reason}")
-        return None if found is None else found.value
+        (record,) = self.__fetch_live([_checked_digest(digest)])
+        if isinstance(record, Unreadable):
+            raise CorruptRecord(f"{bytes(digest).hex()}: {record.reason}")
+        return None if record is None else record.value
 
     def put(self, digest: Buffer, name: Buffer, value: Buffer, space: int = 0, flags: int = 0) -> int:
         self.__check_writable()
@@ -213,10 +217,10 @@ class RecordEngine:
         self.__check_open()
         values: list[bytes | None] = []
         keys = [_checked_digest(digest) for digest in several(digests, "digests")]
-        for digest, found in zip(keys, self.__fetch_live(keys), strict=True):
-            if isinstance(found, Unreadable):
-                raise CorruptRecord(f"{digest.hex()}: {found.reason}")
-            values.append(None if found is None else found.value)
+        for digest, record in zip(keys, self.__fetch_live(keys), strict=True):
+            if isinstance(record, Unreadable):
+                raise CorruptRecord(f"{digest.hex()}: {record.reason}")
+            values.append(None if record is None else record.value)
         return values
 
     def put_many(self, items: Sequence[tuple[bytes, bytes, bytes]], space: int = 0) -> int:
@@ -237,20 +241,20 @@ class RecordEngine:
 
     def entries(self, digests: bytes, bytes_max: int = VALUE_BYTES_MAX) -> list[Entry]:
         self.__check_open()
-        keys = [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
-        found: list[Entry] = []
+        keys = [digests[offset : offset + DIGEST_BYTES] for offset in range(0, len(digests), DIGEST_BYTES)]
+        entries: list[Entry] = []
         for digest, record in zip(keys, self.__fetch_live(keys), strict=True):
             if bytes_max <= 0:
                 break
             if isinstance(record, Record):
-                found.append(Entry(digest, *record))
+                entries.append(Entry(digest, *record))
                 bytes_max -= len(record.value)
             elif record is not None:
-                found.append(Entry(digest, 0, 0, b"", None))
-        return found
+                entries.append(Entry(digest, 0, 0, b"", None))
+        return entries
 
     def entries_with_garbage(self, digests: Sequence[bytes]) -> list[Entry]:
-        """The entries of some keys as ``scan`` shows them, so also those of retired spaces."""
+        """Return the entries of some keys as ``scan`` shows them, including those of retired spaces."""
         self.__check_open()
         return [
             Entry(digest, *record) if isinstance(record, Record) else Entry(digest, 0, 0, b"", None)
@@ -331,8 +335,10 @@ class RecordEngine:
     def retire_keys(self, space: int, digests: Sequence[bytes]) -> None:
         self.__check_writable()
         keys = several(digests, "digests")
-        found = zip(keys, self.__store.fetch(keys), strict=True)
-        self.__write([(key, None) for key, one in found if isinstance(one, Record) and one.space == space])
+        fetched = zip(keys, self.__store.fetch(keys), strict=True)
+        self.__write(
+            [(key, None) for key, record in fetched if isinstance(record, Record) and record.space == space]
+        )
 
     def system_put(self, name: bytes, value: bytes) -> int:
         self.__check_writable()

@@ -1,16 +1,17 @@
-"""Recovery rebuilds the index from the segments, and tells damage from the torn writes of a crash.
+"""Crash recovery: rebuilds the index from the segments, and tells corruption from torn writes.
 
-It reads the segments from the newest to the oldest, by their snapshots where these are sound. The greatest
-sequence number of a key wins. A segment is **proven** as far as a sync is known to have covered it. The proof
-is its footer, a mark, a snapshot, the manifest, or the header of the next segment. The rest is its **tail**.
+``LogEngine.open`` reads the segments from the newest to the oldest, using their index snapshots where these
+are intact. The greatest sequence number of a key wins. A segment is **proven** as far as an fsync is known to
+have covered it. The proof is its footer, a sync mark, a snapshot, the manifest, or the header of the next
+segment. The rest is its **tail**.
 
-* Unreadable bytes in the proven part are rot. If a record's header or a snapshot names the keys, only these
-  keys are errors. Otherwise all absent keys are in **doubt**, and so are all keys that are older than the
-  lost records. They stay errors until they are written again, or the loss is accepted.
+* Unreadable bytes in the proven part are corruption. If a record's header or a snapshot names the keys, only
+  these keys are errors. Otherwise all absent keys are unverified (in **doubt**), and so are all keys that are
+  older than the lost records. They stay errors until they are written again, or the loss is accepted.
 * Unreadable bytes in the tail are a torn write. They are dropped without an error.
-* Readable records in the tail count. After a failed sync they may be only in the page cache, so the open
-  copies them into a new segment and syncs it. A step counts only whole, and only if the step before it counts
-  (``steps.py``).
+* Readable records in the tail are kept. After a failed sync they may be only in the page cache, so the open
+  copies them into a new segment and syncs it. A step is kept only if it is complete, and the step before it
+  is kept (``steps.py``).
 
 The index and the snapshots follow Bitcask's keydir and hint files. Unlike this recovery, Bitcask trusts a
 hint file, and skips unreadable data.
@@ -85,11 +86,11 @@ class Hole:
 
 
 class Doubt(NamedTuple):
-    """An unreadable region that puts all older keys in doubt.
+    """An unreadable region whose keys are unknown, which makes all older keys unverified.
 
     Attributes:
-        seq_after: All records there had smaller numbers; None where that is not known.
-        listed: The manifest has all values of the system table that were there.
+        seq_after: An upper bound of the sequence numbers in the region; None if that is not known.
+        listed: The manifest has a copy of all system values that were in the region.
     """
 
     region: Region
@@ -99,11 +100,11 @@ class Doubt(NamedTuple):
 
 @dataclass(slots=True)
 class Tail:
-    """Readable records behind the proven part of a segment.
+    """The readable records after the proven part of a segment.
 
     Attributes:
         removals: The offsets of the removal records that have no copy in a proven segment.
-        has_new_steps: It has steps that count, and that nothing proves to be durable.
+        has_new_steps: The tail has steps that are kept, but are not proven to be durable.
     """
 
     segment: Segment
@@ -125,18 +126,18 @@ class LogRecovery:
     Attributes:
         proven_runs: The runs of the engine that have a synced segment among those read so far.
         runs: The run that made each segment, by number.
-        headless: One row for each file without a header: its number, its size, whether it is certainly rot,
-            and the values of ``proven_runs`` and ``seq_beyond`` when it was read.
-        claims: By the number of a LOG segment, two facts from the header of its successor: the end of the
-            segment, and the first sequence number after it.
+        headless: One row for each file without a header: its number, its size, whether it is certainly
+            corrupt, and the values of ``proven_runs`` and ``seq_beyond`` when it was read.
+        claims: By the number of a LOG segment, what the header of its successor says: the end of the segment,
+            and the first sequence number after it.
         manifest: The manifest of the directory, or None.
         manifest_lost: The directory should have a manifest, but has none that is readable.
-        listed: Segments that the manifest wants, by salt.
+        listed: The segments that the manifest requires, by salt.
         headers: The headers from the manifest for files that have lost theirs, by number.
         seq_beyond: The first sequence number of the LOG segment after the one being read, or None.
-        doubts: Regions that nobody can read.
+        doubts: The unreadable regions whose keys are unknown.
         lost_bytes: The size of all unreadable parts. Sequence numbers that they may hold are not used again.
-        refused: The disk has refused a read.
+        refused: A read has failed with an I/O error.
     """
 
     log: Log
@@ -165,7 +166,7 @@ class LogRecovery:
         log = self.log
         if self.manifest is not None:
             log.manifest_generation = self.manifest.generation
-            self.listed = {one.header.salt: one for one in self.manifest.segments if one.end}
+            self.listed = {listed.header.salt: listed for listed in self.manifest.segments if listed.end}
         try:
             names = log.files.names(log.directory)
             for name in names:
@@ -185,11 +186,11 @@ class LogRecovery:
         except OSError as error:
             raise StorageError(f"{log.directory} cannot be read: {error}") from error
         self._judge_headless()
-        # Proven records first: of two copies of one record the first met stays.
+        # The tails are loaded last, because of two copies of one record the index keeps the first.
         for tail in self.tails:
             self._take(tail.segment, tail.pieces)
         for tail in self.tails:
-            # Only while removals are still in the index can it tell which of two copies counts.
+            # The index can tell which of two copies counts only while it still has the removals.
             tail.removals = self._own_removals(tail)
         log.seq_next = self._seq_next()
         if log.seq_next > _SEQ_AT_START_MAX:
@@ -200,9 +201,9 @@ class LogRecovery:
             self._restore_system(self.manifest)
         log.run = self._next_run()
         self._doubt_losses()
-        for made in log.segments.values():
-            if not made.holes:
-                made.seq_after = made.seq_after or log.seq_next
+        for source in log.segments.values():
+            if not source.holes:
+                source.seq_after = source.seq_after or log.seq_next
         log.manifest_due = self.manifest is None or log.manifest().segments != self.manifest.segments
 
     def _seq_next(self) -> int:
@@ -233,14 +234,16 @@ class LogRecovery:
             last = max(log.segments.values(), key=number_of).header.run
         else:
             return log.run
-        apart = [runs_between(last, made.header.run) for made in log.segments.values()]
-        return (last + 1 + max([0, *(it for it in apart if it < RUNS_APART_MAX)])) & 0xFFFFFFFF
+        apart = [runs_between(last, source.header.run) for source in log.segments.values()]
+        return (
+            last + 1 + max([0, *(distance for distance in apart if distance < RUNS_APART_MAX)])
+        ) & 0xFFFFFFFF
 
     def _doubt_losses(self) -> None:
-        """Put keys in doubt for each unreadable region whose loss has not been accepted."""
+        """Make keys unverified for each unreadable region whose loss has not been accepted."""
         log = self.log
-        found = log.system.get(system_digest(ACCEPTED_LOSS))
-        accepted = decode_regions(found.value or b"") if found is not None else set()
+        entry = log.system.get(system_digest(ACCEPTED_LOSS))
+        accepted = decode_regions(entry.value or b"") if entry is not None else set()
         if self.manifest_lost:
             log.manifest_doubt_below = log.seq_next
             log.damage(Damage(0, 0, 0, "missing or damaged, so any segment may be missing, too"))
@@ -249,16 +252,16 @@ class LogRecovery:
         if below := log.manifest_doubt_below:
             log.foreign += 1
             self.doubts.append(Doubt(Region(0, 0, below), below, listed=False))
-        log.unknown = [it.region for it in self.doubts]
-        left = [it for it in self.doubts if it.region not in accepted]
-        log.index.doubt_below = max((it.seq_after or log.seq_next for it in left), default=0)
+        log.unknown = [lost.region for lost in self.doubts]
+        unaccepted = [lost for lost in self.doubts if lost.region not in accepted]
+        log.index.doubt_below = max((lost.seq_after or log.seq_next for lost in unaccepted), default=0)
         log.system_doubt_below = max(
-            (it.seq_after or log.seq_next for it in left if not it.listed), default=0
+            (lost.seq_after or log.seq_next for lost in unaccepted if not lost.listed), default=0
         )
-        doubted = {it.region.segment for it in left}
-        for made in log.segments.values():
-            if made.holes and made.number not in doubted:
-                made.holes, made.accepted = False, True
+        affected = {lost.region.segment for lost in unaccepted}
+        for source in log.segments.values():
+            if source.holes and source.number not in affected:
+                source.holes, source.accepted = False, True
 
     def _read_segment(self, number: int) -> None:
         log = self.log
@@ -286,9 +289,9 @@ class LogRecovery:
                 self.seq_beyond = None
             elif header.kind == LOG:
                 beyond = header.seq_first
-            made = log.attach(file, header, room=size, size=size)
+            source = log.attach(file, header, room=size, size=size)
             self.seq_max = max(self.seq_max, header.seq_first - 1)
-            if self._index_segment(made, reader, snapshot, claim):
+            if self._index_segment(source, reader, snapshot, claim):
                 # This segment was synced, so all that was written before its creation is durable.
                 self.proven_runs.add(header.run)
                 if header.kind == LOG and header.previous_end > DATA_START:
@@ -301,108 +304,110 @@ class LogRecovery:
     def _note_headless(self, file: File, number: int, size: int, reader: SpanReader) -> None:
         """Note a file without a readable header. Its records cannot be checked without the header's salt."""
         if size <= DATA_START and not reader.failed and number not in self.claims:
-            # It never got as far as a record.
+            # The file was abandoned before its first record.
             self.log.files.remove(file.path)
             self.log.directory_changed = True
             return
         self.lost_bytes += size
-        sure = bool(reader.failed) or number in self.claims
-        self.headless.append((number, size, sure, frozenset(self.proven_runs), self.seq_beyond))
+        is_corrupt = bool(reader.failed) or number in self.claims
+        self.headless.append((number, size, is_corrupt, frozenset(self.proven_runs), self.seq_beyond))
 
     def _judge_headless(self) -> None:
-        """Count each file without a header as rot if a later sync has succeeded, or else as a torn write."""
+        """Count each file without a header as corrupt if a later sync succeeded, or else as torn."""
         log = self.log
-        for number, size, sure, proven_later, seq_beyond in self.headless:
+        for number, size, is_corrupt, proven_later, seq_beyond in self.headless:
             same_run = any(run in proven_later for before, run in self.runs.items() if before < number)
-            if sure or same_run:
+            if is_corrupt or same_run:
                 log.foreign += 1
                 log.damage(Damage(number, 0, size, "the segment's header is unreadable"))
                 self.doubts.append(Doubt(Region(number, 0, size), seq_beyond, listed=False))
             else:
                 log.torn_bytes += size
 
-    def _read_footer(self, made: Segment, reader: SpanReader) -> Footer | None:
-        start = made.size - FOOTER_BYTES
+    def _read_footer(self, source: Segment, reader: SpanReader) -> Footer | None:
+        start = source.size - FOOTER_BYTES
         if start < DATA_START:
             return None
         try:
-            record = made.codec.decode(reader.read(start, FOOTER_BYTES), start, start)
+            record = source.codec.decode(reader.read(start, FOOTER_BYTES), start, start)
             if not record.flags & segment.FLAG_FOOTER:
                 return None
             footer = decode_footer(record.value)
         except CorruptRecord:
             return None
         self.seq_max = max(self.seq_max, record.seq - 1)
-        return footer if footer.header.salt == made.header.salt else None
+        return footer if footer.header.salt == source.header.salt else None
 
     def _index_segment(
         self,
-        made: Segment,
+        source: Segment,
         reader: SpanReader,
         snapshot: Snapshot | None,
         claim: tuple[int, int | None] | None,
     ) -> bool:
         """Index the proven records of a segment, and keep its tail. Returns whether a sync is proven."""
-        footer = self._read_footer(made, reader)
+        footer = self._read_footer(source, reader)
         proven = 0
         seq_after: int | None = None
         if footer is not None:
-            proven = made.end = made.size - FOOTER_BYTES
+            proven = source.end = source.size - FOOTER_BYTES
             seq_after = footer.seq_max + 1
         if footer is None and claim is not None:
             proven, seq_after = claim
         start = DATA_START
         if (
             snapshot is not None
-            and snapshot.header.salt == made.header.salt
-            and (footer is None or (snapshot.end == made.end and snapshot.records == footer.records))
+            and snapshot.header.salt == source.header.salt
+            and (footer is None or (snapshot.end == source.end and snapshot.records == footer.records))
         ):
             proven = max(proven, snapshot.end)
             with suppress(OSError):
-                self._take(made, snapshot.pieces(self.log))
-                made.indexed = made.trusted = True
+                self._take(source, snapshot.pieces(self.log))
+                source.indexed = source.trusted = True
                 start = snapshot.end
-        scan = _SegmentScan(self, made, reader, proven, seq_after)
+        scan = _SegmentScan(self, source, reader, proven, seq_after)
         scan.run(start)
         proven = scan.proven
-        if made.size < proven:
-            self._report_truncated(made, proven, scan.seq_next, seq_after, covered=start >= proven)
+        if source.size < proven:
+            self._report_truncated(source, proven, scan.seq_next, seq_after, covered=start >= proven)
         if scan.held:
-            self.tails.append(Tail(made, max(proven, DATA_START), made.end, scan.held))
-        made.sealed = not scan.held
-        made.proven = proven
-        made.seq_after = listed.seq_after if (listed := self.listed.get(made.header.salt)) else seq_after or 0
-        made.end = min(made.end, max(proven, DATA_START))
+            self.tails.append(Tail(source, max(proven, DATA_START), source.end, scan.held))
+        source.sealed = not scan.held
+        source.proven = proven
+        source.seq_after = (
+            listed.seq_after if (listed := self.listed.get(source.header.salt)) else seq_after or 0
+        )
+        source.end = min(source.end, max(proven, DATA_START))
         return proven > 0
 
     def _report_truncated(
-        self, made: Segment, proven: int, low: int, high: int | None, *, covered: bool
+        self, source: Segment, proven: int, low: int, high: int | None, *, covered: bool
     ) -> None:
         """Report a segment that is shorter than its proven size.
 
         If a snapshot has ``covered`` the missing part, only its keys are errors. Otherwise all older keys are
-        in doubt.
+        unverified.
         """
-        made.damaged = True
-        made.holes = not covered
-        reason = "the file has become shorter" if made.size else "the file is missing or empty"
-        self.log.damage(Damage(made.number, made.size, proven - made.size, reason))
-        self.lost_bytes += proven - made.size
+        source.damaged = True
+        source.holes = not covered
+        reason = "the file has become shorter" if source.size else "the file is missing or empty"
+        self.log.damage(Damage(source.number, source.size, proven - source.size, reason))
+        self.lost_bytes += proven - source.size
         if high is not None:
             self.seq_max = max(self.seq_max, high - 1)
         elif self.seq_beyond is None:
             # It may have grown since the manifest was written.
             self.lost_bytes += SEGMENT_BYTES_LIMIT
         if not covered:
-            self.doubt(made, Hole(made.size, proven, low, high))
+            self.doubt(source, Hole(source.size, proven, low, high))
 
     def doubt(self, made: Segment, hole: Hole) -> bool:
-        """Put the keys in doubt that a hole may have replaced. Returns False if the hole held no record."""
+        """Note that a hole may have held newer records of any key. False if it held no record."""
         high = hole.seq_high
         if made.header.kind == COPY:
             high = made.header.seq_first
         elif high is not None and high <= hole.seq_low:
-            # The numbers before and after are neighbours: only a mark was there.
+            # The sequence numbers on both sides are consecutive, so the hole held only a sync mark.
             return False
         listed = self.listed.get(made.header.salt)
         is_listed = (
@@ -415,31 +420,31 @@ class LogRecovery:
         self.doubts.append(Doubt(region, high if high is not None else self.seq_beyond, is_listed))
         return True
 
-    def take(self, made: Segment, entries: bytes) -> None:
+    def take(self, source: Segment, entries: bytes) -> None:
         """Offer records to the index and to the system table."""
-        self._take(made, [entries])
+        self._take(source, [entries])
 
-    def _take(self, made: Segment, pieces: Iterable[bytes]) -> None:
+    def _take(self, source: Segment, pieces: Iterable[bytes]) -> None:
         for entries in pieces:
             if not entries:
                 continue
-            _, seq_min, seq_max = self.log.index.load(made.handle, entries)
-            made.note(len(entries) // segment.INDEX_ENTRY_BYTES, seq_min, seq_max)
+            _, seq_min, seq_max = self.log.index.load(source.handle, entries)
+            source.note(len(entries) // segment.INDEX_ENTRY_BYTES, seq_min, seq_max)
             self.seq_max = max(self.seq_max, seq_max)
-            self._take_special(made, entries)
+            self._take_special(source, entries)
 
-    def _take_special(self, made: Segment, entries: bytes) -> None:
+    def _take_special(self, source: Segment, entries: bytes) -> None:
         for number in flagged(entries, segment.FLAG_UNREADABLE | segment.FLAG_REMOVED):
             entry = unpack_entry(entries, number)
             if entry.flags & segment.FLAG_UNREADABLE:
-                made.damaged = True
+                source.damaged = True
                 self.log.damage(
-                    Damage(made.number, entry.offset, entry.length, "the record's body fails its check")
+                    Damage(source.number, entry.offset, entry.length, "the record's body fails its check")
                 )
             if entry.flags & segment.FLAG_REMOVED and not entry.flags & segment.FLAG_SYSTEM:
-                made.pinned += entry.length
+                source.pinned += entry.length
         numbers: Iterable[int] = flagged(entries, segment.FLAG_SYSTEM)
-        if made.header.kind == LOG:
+        if source.header.kind == LOG:
             # Steps write the same names over and over. In a log the last record of a name is its newest.
             size = segment.INDEX_ENTRY_BYTES
             numbers = {entries[number * size : number * size + 16]: number for number in numbers}.values()
@@ -449,37 +454,37 @@ class LogRecovery:
             if known is None or known.seq < entry.seq:
                 value = None if entry.flags & segment.FLAG_UNREADABLE else b""
                 self.log.system[entry.digest] = SystemValue(
-                    entry.seq, made.handle, entry.offset, entry.length, b"", value
+                    entry.seq, source.handle, entry.offset, entry.length, b"", value
                 )
 
     def _own_removals(self, tail: Tail) -> set[int]:
-        found = set()
+        offsets = set()
         for entries in tail.pieces:
             mask = self.log.index.select(tail.segment.handle, entries)
             at = mask.find(_REMOVAL)
             while at >= 0:
-                found.add(unpack_entry(entries, at).offset)
+                offsets.add(unpack_entry(entries, at).offset)
                 at = mask.find(_REMOVAL, at + 1)
-        return found
+        return offsets
 
     def _load_system(self) -> None:
         """Read the newest value of each name of the system table."""
         log = self.log
         by_segment: dict[int, list[SystemValue]] = {}
-        for found in log.system.values():
-            if found.value is not None:
-                by_segment.setdefault(found.handle, []).append(found)
+        for entry in log.system.values():
+            if entry.value is not None:
+                by_segment.setdefault(entry.handle, []).append(entry)
         for handle, values in by_segment.items():
-            made = log.segments[handle]
-            file = log.files.open(made.path)
+            source = log.segments[handle]
+            file = log.files.open(source.path)
             reader = SpanReader(file)
             try:
-                for found in values:
-                    found.name, found.value = read_system(made, reader, found)
-                    if found.value is None:
-                        made.damaged = True
+                for entry in values:
+                    entry.name, entry.value = read_system(source, reader, entry)
+                    if entry.value is None:
+                        source.damaged = True
                         log.damage(
-                            Damage(made.number, found.offset, found.length, "a system value is unreadable")
+                            Damage(source.number, entry.offset, entry.length, "a system value is unreadable")
                         )
             finally:
                 close_quietly(file)
@@ -504,10 +509,10 @@ class _SegmentScan:
 
     def run(self, start: int) -> None:
         """Walk from ``start`` to the end of the records."""
-        recovery, made = self.recovery, self.made
+        recovery, source = self.recovery, self.made
         self.stop = start
         waiting: Hole | None = None
-        for piece in walk(self.reader, made.codec, start, made.end):
+        for piece in walk(self.reader, source.codec, start, source.end):
             if isinstance(piece, Gap):
                 waiting = Hole(piece.start, piece.stop, self.seq_next, None)
                 self.holes.append(waiting)
@@ -546,18 +551,18 @@ class _SegmentScan:
         self.held = keep
 
     def _judge_holes(self) -> None:
-        """Count each hole as rot or as a torn write, and drop the torn records."""
-        recovery, made, log = self.recovery, self.made, self.recovery.log
+        """Count each hole as corruption or as a torn write, and drop the torn records."""
+        recovery, source, log = self.recovery, self.made, self.recovery.log
         self._index_proven()
         for hole in self.holes:
             refused = self.reader.failed_within(hole.start, hole.stop)
             if hole.start < self.proven or refused:
                 if hole.seq_high is None and hole.start < self.proven:
                     hole.seq_high = self.seq_after
-                made.damaged = True
-                made.holes |= recovery.doubt(made, hole)
+                source.damaged = True
+                source.holes |= recovery.doubt(source, hole)
                 reason = "the disk refused to read it" if refused else "no record header passes its check"
-                log.damage(Damage(made.number, hole.start, hole.stop - hole.start, reason))
+                log.damage(Damage(source.number, hole.start, hole.stop - hole.start, reason))
             else:
                 log.torn_bytes += hole.stop - hole.start
         self.held = [kept for entries in self.held if (kept := self._drop_torn(entries))]
@@ -568,18 +573,18 @@ class _SegmentScan:
         kept = []
         for number in range(len(entries) // segment.INDEX_ENTRY_BYTES):
             entry = unpack_entry(entries, number)
-            place = number * segment.INDEX_ENTRY_BYTES
+            start = number * segment.INDEX_ENTRY_BYTES
             if entry.flags & segment.FLAG_UNREADABLE and not self.reader.failed_within(
                 entry.offset, entry.offset + entry.length
             ):
                 self.recovery.log.torn_bytes += entry.length
             else:
-                kept.append(entries[place : place + segment.INDEX_ENTRY_BYTES])
+                kept.append(entries[start : start + segment.INDEX_ENTRY_BYTES])
         return b"".join(kept)
 
 
 def encode_regions(regions: list[Region]) -> bytes:
-    """Encode the value of ``ACCEPTED_LOSS``. Regions beyond the limit are in doubt again at the next open."""
+    """Encode the value of ``ACCEPTED_LOSS``. Regions beyond the limit count as lost again later."""
     return b"".join(_REGION.pack(*region) for region in regions[:_REGIONS_MAX])
 
 

@@ -1,8 +1,8 @@
 """Finds the removal records that are still needed, because another segment has an older record of the key.
 
 Compaction's cheap test keeps a removal while any other segment has an older dead record of any key. So the
-removals of short-lived keys pile up. This module compares them key by key with all segments, and reads only
-the snapshots where it can.
+removals of short-lived keys pile up. ``compaction.py`` then uses this module, which compares them key by key
+with all segments. Where it can, it reads only their index snapshots.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ _REMOVAL_RUNS: Final = re.compile(re.escape(bytes((segment.FLAG_REMOVED,))) + b"
 
 
 class Removals:
-    """An index of the removal records in some segments. ``FLAG_UNREADABLE`` marks the needed ones."""
+    """A temporary index of the removal records in some segments.
+
+    It reuses ``FLAG_UNREADABLE`` to mark the removals that are still needed.
+    """
 
     def __init__(self, log: Log, victims: Collection[Segment]) -> None:
         self._log = log
@@ -44,11 +47,11 @@ class Removals:
 
     def hides(self, entry: IndexEntry) -> bool:
         """Whether a removal record must be kept. All are kept unless ``compare`` has succeeded."""
-        found = self._index.find(entry.digest) if self._is_complete else None
-        if found is None:
+        location = self._index.find(entry.digest) if self._is_complete else None
+        if location is None:
             return True
         # The newest removal of a key makes its older ones needless.
-        return found.seq == entry.seq and bool(found.flags & segment.FLAG_UNREADABLE)
+        return location.seq == entry.seq and bool(location.flags & segment.FLAG_UNREADABLE)
 
     def compare(self) -> Generator[int, None, None]:
         """Compare the removals with all segments, and yield the bytes read. Unreadable data ends the job."""
@@ -63,12 +66,12 @@ class Removals:
                         _, _, last = self._index.load(handles[victim.handle], removals)
                         newest = max(newest, last)
                     yield len(entries)
-            for handle, found in list(log.segments.items()):
+            for handle, source in list(log.segments.items()):
                 has_values = log.index.live(handle)[2] < newest
-                if found.holes or (has_values and not found.sealed):
+                if source.holes or (has_values and not source.sealed):
                     return
-                if has_values or (found.sealed and found.pinned and handle not in handles):
-                    for entries in _entries(log, found):
+                if has_values or (source.sealed and source.pinned and handle not in handles):
+                    for entries in _entries(log, source):
                         self._mark_needed(handles.get(handle, other), entries)
                         yield len(entries)
         except (OSError, CorruptRecord):
@@ -87,20 +90,20 @@ class Removals:
         newer = _only_removals(entries)
         for start in range(0, len(newer), segment.INDEX_ENTRY_BYTES):
             removal = newer[start : start + segment.INDEX_ENTRY_BYTES]
-            found = index.find(removal[:16])
-            if found is not None and found.segment != handle:
+            location = index.find(removal[:16])
+            if location is not None and location.segment != handle:
                 index.load(handle, removal)
-        asked = bytearray(entries)
-        asked[36 :: segment.INDEX_ENTRY_BYTES] = bytes((segment.FLAG_REMOVED,)) * (
+        as_removals = bytearray(entries)
+        as_removals[36 :: segment.INDEX_ENTRY_BYTES] = bytes((segment.FLAG_REMOVED,)) * (
             len(entries) // segment.INDEX_ENTRY_BYTES
         )
-        # All entries now pose as removals, and ``select`` gives 0 for each that a newer removal hides.
-        mask = index.select(handle, asked)
+        # All entries are now flagged as removals, so ``select`` gives 0 for each that a newer removal hides.
+        mask = index.select(handle, as_removals)
         at = mask.find(0)
         while at >= 0:
             entry = unpack_entry(entries, at)
-            found = index.find(entry.digest)
-            if not entry.flags & _NOT_A_VALUE and found is not None and found.segment != handle:
+            location = index.find(entry.digest)
+            if not entry.flags & _NOT_A_VALUE and location is not None and location.segment != handle:
                 index.flag_unreadable(entry.digest)
             at = mask.find(0, at + 1)
 

@@ -20,13 +20,13 @@ def usual_reserve(log: Log, segment_bytes_max: int) -> int:
 
     A share of the free space alone would shrink with each open on a full disk.
     """
-    room = log.free_bytes(1 << 62) + sum(made.size for made in log.segments.values())
-    return reserve_of(room, segment_bytes_max)
+    total_bytes = log.free_bytes(1 << 62) + sum(member.size for member in log.segments.values())
+    return reserve_of(total_bytes, segment_bytes_max)
 
 
-def reserve_of(room: int, segment_bytes_max: int) -> int:
-    """The reserve of a log whose files and free space have so many bytes together."""
-    return min(RESERVE_SEGMENTS * segment_bytes_max, room // _RESERVE_DIVISOR)
+def reserve_of(total_bytes: int, segment_bytes_max: int) -> int:
+    """Return the reserve of a log whose files and free space add up to ``total_bytes``."""
+    return min(RESERVE_SEGMENTS * segment_bytes_max, total_bytes // _RESERVE_DIVISOR)
 
 
 def segment_bytes_for(log: Log, segment_bytes_max: int) -> int:

@@ -1,6 +1,6 @@
 """The names, headers and footers of segment files, and the walk through their records.
 
-``docs/inside/segment-format.md`` gives the bytes. Nothing here may change for format version 1:
+``docs/inside/segment-format.md`` specifies the format. Nothing here may change for format version 1:
 ``tests/storage/test_segment_file.py`` pins the bytes.
 """
 
@@ -59,7 +59,7 @@ class SegmentHeader:
         salt: 16 random bytes that every record's CRC covers.
         seq_first: A LOG segment has sequence numbers from this one on. A COPY has only smaller ones.
         run: The number of the engine's run that made the segment. A log's first run has a random number.
-        previous: Number of the LOG segment before this one, 0 when there is none.
+        previous: The number of the previous LOG segment, 0 if there is none.
         previous_end: The end of the valid records in that segment.
     """
 
@@ -93,8 +93,8 @@ class SegmentHeader:
         """Decode one copy of the header.
 
         Raises:
-            CorruptRecord: It fails its check.
-            WrongFormat: It is sound, and of a newer version.
+            CorruptRecord: The header fails its checksum.
+            WrongFormat: The header is intact, but has a newer version.
         """
         if len(data) < HEADER_BYTES:
             raise CorruptRecord(f"a segment header has {HEADER_BYTES} bytes, not {len(data)}")
@@ -113,7 +113,7 @@ class SegmentHeader:
 
 
 class Footer(NamedTuple):
-    """The last record of a sealed segment; written only when all before it is durable."""
+    """The last record of a sealed segment. It is written only once all earlier records are durable."""
 
     header: SegmentHeader
     records: int
@@ -139,7 +139,7 @@ def decode_footer(value: bytes) -> Footer:
 
 
 def encode_mark(codec: segment.Codec, offset: int, seq_next: int, durable: int) -> bytes:
-    """Encode a mark, the record that says that its file is synced up to the offset ``durable``."""
+    """Encode a sync mark, the record that says that its file is synced up to offset ``durable``."""
     return codec.encode(offset, seq_next, _NO_DIGEST, b"", _MARK.pack(durable), 0, segment.FLAG_MARK)
 
 
@@ -185,12 +185,12 @@ def entry_flags(entries: bytes) -> bytes:
 
 
 def flagged(entries: bytes, bits: int) -> Iterator[int]:
-    """The numbers of those packed entries that have any of ``bits``. Others cost no Python work."""
+    """Yield the indexes of the packed entries that have any of ``bits``, without a Python loop."""
     return nonzero(entry_flags(entries).translate(_mask_table(bits)))
 
 
 def nonzero(marks: bytes | bytearray) -> Iterator[int]:
-    """The places of all bytes that are not zero."""
+    """Yield the indexes of all bytes that are not zero."""
     return map(re.Match.start, _NONZERO.finditer(marks))
 
 
@@ -201,8 +201,8 @@ def _mask_table(bits: int) -> bytes:
 
 def count_below(entries: bytes, offset: int) -> int:
     """How many packed entries lie below ``offset``. Their offsets must rise."""
-    places = memoryview(entries).cast("I")[_OFFSET_AT // 4 :: _ENTRY.size // 4]
-    return bisect_left(places, offset)
+    offsets = memoryview(entries).cast("I")[_OFFSET_AT // 4 :: _ENTRY.size // 4]
+    return bisect_left(offsets, offset)
 
 
 def segment_name(number: int) -> str:
@@ -223,27 +223,27 @@ def segment_number(name: str) -> int | None:
 
 @dataclass(slots=True, eq=False)
 class Segment:
-    """One segment file that the engine knows.
+    """The in-memory state of one segment file.
 
     Attributes:
-        handle: Its handle in the keydir.
-        residency: Its blocks that are in the page cache.
-        end: Where its records end, the footer not counted; what lies behind does not count.
-        size: Bytes of the file.
-        seq_min, seq_max: Bounds of the numbers in it; ``seq_min`` is 0 when parts could not be read.
-        pinned: Bytes of the removal records of keys, which no key points to.
-        sealed: Complete and durable up to ``end``.
-        indexed: A keydir snapshot is beside it, or cannot be made.
+        handle: The segment's id in the index (the keydir).
+        residency: Tracks which of its blocks are in the page cache.
+        end: The offset at which its records end, without the footer. Later bytes are ignored.
+        size: The size of the file.
+        seq_min, seq_max: Bounds of its sequence numbers; ``seq_min`` is 0 if parts could not be read.
+        pinned: The bytes of its removal records for keys. The index does not point to these.
+        sealed: The segment is complete, and durable up to ``end``.
+        indexed: It has an index snapshot, or none can be written.
         damaged: It has unreadable parts.
         holes: The keys of some unreadable parts are unknown, so the file stays until the loss is accepted.
         accepted: The segment had holes, and their loss is accepted.
         evacuated: Compaction has copied its readable live records.
-        refused: The disk has once refused to read a part of it for compaction.
+        refused: A read by compaction has failed with an I/O error once.
         compared: A comparison has found its removal records to be needed (``removals.py``).
-        trusted: Its keys came from a snapshot, so a failing read is followed by a look at the data.
-        proven: Bytes that must be there at the next open; 0 where the file may be missing.
-        seq_after: Greater than all its numbers; 0 while it may get more records.
-        holders: Checkpoints that keep it from being deleted.
+        trusted: Its offsets came from a snapshot, so after a failed read it is scanned to correct them.
+        proven: The number of bytes that must exist at the next open; 0 if the file may be missing.
+        seq_after: A bound above all its sequence numbers; 0 while it may get more records.
+        holders: The number of checkpoints that keep it from being deleted.
     """
 
     path: str
@@ -300,7 +300,7 @@ class SpanReader:
                 self._read_block(at, min(_BLOCK_BYTES, offset + length - at))
                 for at in range(offset, offset + length, _BLOCK_BYTES)
             )
-        # A file that has become shorter under us reads as zeros from there on.
+        # A file that was truncated meanwhile reads as zeros from its new end on.
         return data if len(data) == length else data + bytes(length - len(data))
 
     def _read_block(self, offset: int, length: int) -> bytes:
@@ -334,48 +334,48 @@ class Gap(NamedTuple):
 def walk(reader: SpanReader, codec: segment.Codec, start: int, end: int) -> Iterator[RecordRun | Gap]:
     """Yield the runs of records and the gaps between them, from ``start`` to ``end``.
 
-    After a damaged record header the walk searches for the next sound one. A header has a marker and a CRC of
-    32 bits each, and the CRC covers salt and offset. So neither chance nor a user's value gives a false
+    After a corrupt record header the walk searches for the next intact one. A header has a marker and a CRC
+    of 32 bits each, and the CRC covers salt and offset. So neither chance nor a user's value gives a false
     match.
     """
-    at = start
+    offset = start
     want = CHUNK_BYTES
-    while at < end:
-        data = reader.read(at, min(want, end - at))
-        scan = codec.scan(data, at, end)
+    while offset < end:
+        data = reader.read(offset, min(want, end - offset))
+        scan = codec.scan(data, offset, end)
         want = CHUNK_BYTES
-        if scan.stop > at:
-            yield RecordRun(scan, data, at)
-            at = scan.stop
+        if scan.stop > offset:
+            yield RecordRun(scan, data, offset)
+            offset = scan.stop
         if scan.reason == segment.MORE:
             want = max(CHUNK_BYTES, scan.need)
         elif scan.reason == segment.BROKEN:
-            stop = _next_header(reader, codec, at + 1, end)
-            yield Gap(at, stop)
-            at = stop
+            stop = _next_header(reader, codec, offset + 1, end)
+            yield Gap(offset, stop)
+            offset = stop
 
 
 def _next_header(reader: SpanReader, codec: segment.Codec, start: int, end: int) -> int:
-    """Offset of the first sound record header from ``start`` on, else ``end``."""
-    at = start
-    while end - at >= segment.RECORD_HEADER_BYTES:
-        data = reader.read(at, min(CHUNK_BYTES, end - at))
-        found = codec.find(data, at, at)
+    """Return the offset of the first intact record header from ``start`` on, or else ``end``."""
+    offset = start
+    while end - offset >= segment.RECORD_HEADER_BYTES:
+        data = reader.read(offset, min(CHUNK_BYTES, end - offset))
+        found = codec.find(data, offset, offset)
         if found >= 0:
             return found
         # A header may begin in the last bytes of this piece.
-        at += max(1, len(data) - segment.RECORD_HEADER_BYTES + 1)
+        offset += max(1, len(data) - segment.RECORD_HEADER_BYTES + 1)
     return end
 
 
 def write_whole(file: File, data: bytes, offset: int) -> None:
     """Write all of ``data``, however many calls it takes. On OSError any part of it may be there."""
-    taken = file.write_at(data, offset)
-    while taken < len(data):
-        more = file.write_at(data[taken:], offset + taken)
+    written = file.write_at(data, offset)
+    while written < len(data):
+        more = file.write_at(data[written:], offset + written)
         if more <= 0:
             raise OSError(f"{file.path}: a write took nothing")
-        taken += more
+        written += more
 
 
 def replace_file(files: Files, directory: str, name: str, data: bytes) -> None:

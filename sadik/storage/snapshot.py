@@ -1,4 +1,6 @@
-"""A snapshot is the index of one sealed segment, in a file beside it. It saves the open reading the data.
+"""Index snapshots: the index of one sealed segment in a file, like a Bitcask hint file.
+
+Recovery loads the snapshot instead of scanning the segment's data.
 
 If a snapshot is missing, damaged or from another segment, the segment is read instead. A snapshot lists all
 records in file order, dead ones too. So it never changes, can be written in steps, and names the keys of a
@@ -63,13 +65,13 @@ class Snapshot(NamedTuple):
         """
         file = log.files.open(self.path)
         try:
-            seen = 0
+            crc = 0
             for piece in _pieces(file, self.records * segment.INDEX_ENTRY_BYTES):
-                seen = segment.crc32c(piece, seen)
+                crc = segment.crc32c(piece, crc)
                 yield piece
         finally:
             close_quietly(file)
-        if seen != self.crc:
+        if crc != self.crc:
             raise CorruptRecord("the snapshot's entries fail their check")
 
 
@@ -99,23 +101,23 @@ def load_snapshot(log: Log, number: int, *, whole: bool = True) -> Snapshot | No
 
 
 def listed_between(log: Log, source: Segment, start: int, stop: int) -> list[IndexEntry] | None:
-    """The snapshot's entries with offsets from ``start`` up to ``stop``; None without a sound snapshot."""
+    """Return the entries with offsets from ``start`` up to ``stop``; None without an intact snapshot."""
     snapshot = load_snapshot(log, source.number)
     if snapshot is None or snapshot.header.salt != source.header.salt or snapshot.end < stop:
         return None
-    found = []
+    listed = []
     try:
         for piece in snapshot.pieces(log):
             last = len(piece) // segment.INDEX_ENTRY_BYTES - 1
             if unpack_entry(piece, last).offset < start:
                 continue
             entries = [unpack_entry(piece, number) for number in range(last + 1)]
-            found += [entry for entry in entries if start <= entry.offset < stop]
+            listed += [entry for entry in entries if start <= entry.offset < stop]
             if entries[-1].offset >= stop:
                 break
     except OSError:
         return None
-    return found
+    return listed
 
 
 def _read(file: File) -> Snapshot:
@@ -130,9 +132,9 @@ def _read(file: File) -> Snapshot:
 
 
 def _pieces(file: File, length: int) -> Iterator[bytes]:
-    for at in range(0, length, _READ_BYTES):
-        piece = file.read_at(min(_READ_BYTES, length - at), HEAD_BYTES + at)
-        if len(piece) != min(_READ_BYTES, length - at):
+    for offset in range(0, length, _READ_BYTES):
+        piece = file.read_at(min(_READ_BYTES, length - offset), HEAD_BYTES + offset)
+        if len(piece) != min(_READ_BYTES, length - offset):
             raise OSError(f"{file.path} has become shorter")
         yield piece
 
@@ -148,12 +150,12 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
     try:
         data = log.files.open(source.path)
         reader = SpanReader(data)
-        # Left behind by an attempt that the disk refused.
+        # An earlier attempt that failed may have left this file behind.
         if log.files.exists(temporary):
             log.files.remove(temporary)
         file = log.files.open(temporary, create=True)
         log.directory_changed = True
-        at = HEAD_BYTES
+        offset = HEAD_BYTES
         crc = 0
         yield from until_cached(source, DATA_START)
         for piece in walk(reader, source.codec, DATA_START, source.end):
@@ -162,12 +164,12 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
                 return
             assert isinstance(piece, RecordRun), "gaps are not sound"
             entries = piece.scan.entries
-            write_whole(file, entries, at)
+            write_whole(file, entries, offset)
             crc = segment.crc32c(entries, crc)
-            at += len(entries)
+            offset += len(entries)
             yield len(piece.data)
             yield from until_cached(source, piece.scan.stop)
-        records = (at - HEAD_BYTES) // segment.INDEX_ENTRY_BYTES
+        records = (offset - HEAD_BYTES) // segment.INDEX_ENTRY_BYTES
         head = _HEAD.pack(_MAGIC, source.header.encode(), source.end, records, crc)
         write_whole(file, head + _CRC.pack(segment.crc32c(head)), 0)
         log.loose[temporary] = file
@@ -178,7 +180,7 @@ def write_snapshot(log: Log, source: Segment) -> Generator[int, None, None]:
         log.directory_changed = True
         source.indexed = True
     except OSError:
-        # No room, or a disk that refuses: without a snapshot this segment is read at the next open.
+        # The disk is full or has failed. Without a snapshot, the next open scans this segment.
         source.indexed = True
         with suppress(OSError):
             log.files.remove(temporary)

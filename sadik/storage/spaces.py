@@ -1,4 +1,7 @@
-"""Counts per space, for engines that keep them beside their records."""
+"""Counts of keys and bytes per space, for the engines that are built on ``RecordEngine``.
+
+``engine.py`` explains spaces.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ class Spaces:
         self._retired: set[int] = set()
 
     def draft(self) -> Spaces:
-        """A copy to count a batch on, which replaces the original once the batch is stored."""
+        """Return a copy on which to count a batch. It replaces the original once the batch is stored."""
         copy = Spaces(self._counts)
         copy._retired = self._retired
         return copy
@@ -78,7 +81,7 @@ class Spaces:
         )
 
     def changed(self, since: Spaces) -> Iterator[tuple[int, SpaceCount]]:
-        """Spaces counted differently than in ``since``."""
+        """Yield the spaces whose counts differ from those in ``since``."""
         for space, count in self._counts.items():
             if since._counts.get(space) != count:
                 yield space, count

@@ -1,8 +1,14 @@
-"""Steps are the atomic writes of the log engine. This module decides which of them survive a crash.
+"""Steps are the atomic write batches of the log engine. This module decides which survive a crash.
 
-A step is one append. It has a head, the system values, the batch and the removals, in this order. All its
-records have ``FLAG_STEP``, so recovery knows them even if the head is lost. The head is a system record, so
-compaction and the manifest keep the newest one. ``docs/inside/segment-format.md`` has the rules.
+A step is one append. It has a head record, the system values, the batch and the removals, in this order. The
+head has the length and CRC of the rest, and the number of the previous step. All its records have
+``FLAG_STEP``, so recovery recognises them even if the head is lost. The head is a system record, so
+compaction and the manifest keep the newest one.
+
+``recovery.py`` passes in the *tails*, the parts of segments that are not proven to have been synced. A step
+in a tail is kept only if it is complete and its predecessor is kept, so the surviving steps are a prefix.
+Later heads list the dropped steps, so that these never come back. ``docs/inside/segment-format.md`` has the
+rules.
 """
 
 from __future__ import annotations
@@ -44,13 +50,13 @@ Range = tuple[int, int]
 
 
 class LogStep(NamedTuple):
-    """A whole step in a tail.
+    """A complete step in a tail.
 
     Attributes:
-        seq: The number of its head, which is the number of the step.
-        previous: The number of the step before it, 0 when there is none.
-        tail: Which of the tails has it.
-        first, stop: Which entries of that tail are its records.
+        seq: The sequence number of its head, which is the number of the step.
+        previous: The number of the step before it, 0 if there is none.
+        tail: The index of the tail that has it.
+        first, stop: The range of that tail's index entries that are its records.
     """
 
     seq: int
@@ -80,7 +86,7 @@ def judge_steps(
     Args:
         log: The log with only its proven records.
         tails: The segment and the index entries of each tail.
-        unseen_below: Where the disk has refused a read, there may be unseen steps below this number. Else 0.
+        unseen_below: After an I/O error, there may be unread steps below this number. Otherwise 0.
     Raises:
         OSError: A file cannot be opened.
     """
@@ -102,8 +108,9 @@ def judge_steps(
     if unseen_below:
         ranges |= {*dropped_before, (last + 1, unseen_below - 1)}
     log.step_last = last
-    log.steps_dropped = b"".join(_RANGE.pack(*one) for one in sorted(ranges))
-    # The names of tails must be durable. So must the deletion of a segment whose range is left out now.
+    log.steps_dropped = b"".join(_RANGE.pack(*span) for span in sorted(ranges))
+    # The directory entries of the tails must be durable. So must the deletion of a segment whose range of
+    # dropped steps is no longer listed.
     log.directory_changed |= bool(fresh or dropped_before)
     return [
         RecoveredTail(_kept_entries(log, *tail, kept[number]), number in fresh)
@@ -113,26 +120,31 @@ def judge_steps(
 
 def _proven_head(log: Log, manifest: Manifest | None) -> tuple[int, list[Range]]:
     """The number of the newest proven step, and the ranges that were dropped before it."""
-    heads = [(it.seq, it.value) for it in (manifest.system if manifest else ()) if it.name == HEAD_NAME]
+    heads = [
+        (listed.seq, listed.value)
+        for listed in (manifest.system if manifest else ())
+        if listed.name == HEAD_NAME
+    ]
     if (known := log.system.get(HEAD_DIGEST)) is not None:
-        made = log.segments[known.handle]
-        file = log.files.open(made.path)
+        source = log.segments[known.handle]
+        file = log.files.open(source.path)
         try:
-            heads.append((known.seq, read_system(made, SpanReader(file), known)[1] or b""))
+            heads.append((known.seq, read_system(source, SpanReader(file), known)[1] or b""))
         finally:
             close_quietly(file)
     if not heads:
         return 0, []
     seq, value = max(heads)
-    # Without its value, any older step may be a dropped one. An open has copied those that counted.
+    # If the head's value is unreadable, any older step may be a dropped one. An earlier open has copied those
+    # that were kept.
     return seq, list(_RANGE.iter_unpack(value[HEAD.size :])) if value else [(0, seq)]
 
 
-def _whole_steps(log: Log, tail: int, made: Segment, entries: bytes) -> Iterator[LogStep]:
-    """The steps of a tail whose bytes are all there. A copy has none, because it has only live records."""
-    if made.header.kind != LOG or HEAD_DIGEST not in entries:
+def _whole_steps(log: Log, tail: int, source: Segment, entries: bytes) -> Iterator[LogStep]:
+    """Yield the complete steps of a tail. A COPY segment has none, as it has only live records."""
+    if source.header.kind != LOG or HEAD_DIGEST not in entries:
         return
-    file = log.files.open(made.path)
+    file = log.files.open(source.path)
     try:
         reader = SpanReader(file)
         for number in flagged(entries, segment.FLAG_SYSTEM):
@@ -142,10 +154,12 @@ def _whole_steps(log: Log, tail: int, made: Segment, entries: bytes) -> Iterator
             if not entry.flags & segment.FLAG_STEP:
                 continue
             with suppress(CorruptRecord):
-                head = made.codec.decode(reader.read(entry.offset, entry.length), entry.offset, entry.offset)
+                head = source.codec.decode(
+                    reader.read(entry.offset, entry.length), entry.offset, entry.offset
+                )
                 previous, length, crc = HEAD.unpack_from(head.value)
                 start = entry.offset + entry.length
-                if start + length <= made.size and _crc(reader, start, start + length) == crc:
+                if start + length <= source.size and _crc(reader, start, start + length) == crc:
                     yield LogStep(entry.seq, previous, tail, number, count_below(entries, start + length))
     finally:
         close_quietly(file)
@@ -153,19 +167,19 @@ def _whole_steps(log: Log, tail: int, made: Segment, entries: bytes) -> Iterator
 
 def _crc(reader: SpanReader, start: int, stop: int) -> int:
     crc = 0
-    for at in range(start, stop, CHUNK_BYTES):
-        crc = segment.crc32c(reader.read(at, min(CHUNK_BYTES, stop - at)), crc)
+    for offset in range(start, stop, CHUNK_BYTES):
+        crc = segment.crc32c(reader.read(offset, min(CHUNK_BYTES, stop - offset)), crc)
     return crc
 
 
-def _kept_entries(log: Log, made: Segment, entries: bytes, kept: bytearray) -> bytes:
-    """The entries that are marked in ``kept``, and those that the disk refused to read, which are errors."""
+def _kept_entries(log: Log, source: Segment, entries: bytes, kept: bytearray) -> bytes:
+    """Return the entries marked in ``kept``, plus those with I/O errors, which stay errors."""
     for number in flagged(entries, segment.FLAG_UNREADABLE):
         entry = unpack_entry(entries, number)
         kept[number] = entry.digest != HEAD_DIGEST
         if not kept[number]:
-            # As the newest head it would let compaction delete the one that counts.
-            made.damaged = True
-            log.damage(Damage(made.number, entry.offset, entry.length, "the disk refused to read it"))
+            # If this unreadable head were kept as the newest, compaction could delete the valid one.
+            source.damaged = True
+            log.damage(Damage(source.number, entry.offset, entry.length, "the disk refused to read it"))
     size = segment.INDEX_ENTRY_BYTES
     return b"".join(entries[run.start() * size : run.end() * size] for run in _KEPT_RUNS.finditer(kept))
