@@ -80,16 +80,16 @@ class SpreadBounds:
     def addable(
         self, hosts: npt.NDArray[np.int64], zones: npt.NDArray[np.int64], free: int
     ) -> npt.NDArray[np.bool_]:
-        """Nodes whose host and zone may take one of ``free`` places, so that the others can still be filled.
+        """Return the nodes whose host and zone may take a free slot, so that the rest can be filled.
 
         Args:
             hosts, zones: Replicas in each group so far: of one partition, or a row for each of several.
         """
         lacking, by_hosts = self.lacking(hosts)
         needed = np.maximum(by_hosts, self.zone_low - zones)
-        # A zone keeps room for those of its hosts that must get one.
+        # A zone reserves slots for those of its hosts that must still get a replica.
         for_zone = zones + by_hosts < self.zone_high
-        # Every free place may be spoken for, by a zone or by certain hosts of it.
+        # All free slots may be needed for the lower bounds of a zone, or of certain hosts in it.
         for_zone &= (needed.sum(axis=-1, keepdims=True) < free) | (needed > by_hosts)
         for_host = (lacking > 0) | for_zone[..., self.zone_of_host]
         allowed: npt.NDArray[np.bool_] = ((hosts < self.host_high) & for_host)[..., self.host_of]
