@@ -1,11 +1,13 @@
-"""The choice of a coordinator for updates: operations whose answer depends on the old value.
+"""Computes the coordinator of each partition, and the routing tables of the quorum kernel.
 
-Clients act on such answers. A client that gets 1 from INCR sets the expiry, and one that gets 0 from SETNX
-does not hold the lock. So each node sends the updates of a key to its first primary that is not demoted,
-which does them one after the other. In a bucket with ``updates=one`` one node gets the updates of all keys,
-as long as each node holds all keys. ``node/takeover`` keeps that order while the coordinator changes.
+Any replica can coordinate a read or a blind write. An *update* (read-modify-write) needs a single order,
+because clients act on its result: a client that gets 1 from INCR sets the expiry, and one that gets 0 from
+SETNX does not hold the lock. So all nodes send a key's updates to its first primary that is not demoted,
+which serializes them. With ``updates=one``, one node gets the updates of all keys, as long as each node holds
+all keys. ``node/takeover`` preserves the order during a failover, and builds the ``Routes`` that
+``batches.py`` and the command router read. Arrays have one row per partition, and hold node numbers.
 
-In a cluster with several sites, two properties tie all commands on a key to one site:
+In a cluster with several sites, two bucket properties tie all commands on a key to one site:
 
 | bucket | site that serves a key | one order among |
 |---|---|---|
@@ -39,7 +41,7 @@ _TABLES_MAX: Final = 128
 
 
 class Mode(NamedTuple):
-    """The properties by which a bucket chooses its coordinators. ``is_local`` stands for ``w=local``."""
+    """The bucket properties that affect the choice of coordinators. ``is_local`` stands for ``w=local``."""
 
     updates: Literal["one", "anywhere", "spread"] = "spread"
     is_local: bool = False
@@ -47,7 +49,7 @@ class Mode(NamedTuple):
 
 
 def mode_of(bucket: Bucket) -> Mode | None:
-    """The mode of a bucket; None if no property asks for a special one."""
+    """Return a bucket's routing mode, or None if it is routed in the default way."""
     properties = bucket.properties
     is_local, home, updates = properties.w == "local", properties.home or "", properties.updates
     if bucket.is_exact or not (is_local or home or updates in ("one", "anywhere")):
@@ -58,13 +60,13 @@ def mode_of(bucket: Bucket) -> Mode | None:
 
 
 class Lag(NamedTuple):
-    """The state of a ``w=local`` bucket while a site catches up (``node/takeover/stand_ins.py``).
+    """The failback state of a ``w=local`` bucket while a site catches up (``node/takeover``).
 
     Attributes:
-        stale: The primaries that may lack writes which another site has acknowledged in their place.
-        bypassed: Those of them that leave their keys to the next site.
-        voters: The nodes that respond and take writes.
-        is_contested: A bypassed node may still coordinate, so updates wait.
+        stale: The primaries that may lack writes which a fallback site has acknowledged in their place.
+        bypassed: The stale primaries whose keys are still served by the next site.
+        voters: The nodes that respond and accept writes.
+        is_contested: A bypassed node may still be coordinating, so updates wait.
     """
 
     stale: frozenset[NodeId] = frozenset()
@@ -74,14 +76,14 @@ class Lag(NamedTuple):
 
 
 class Rule(NamedTuple):
-    """A bucket's mode, applied to one view.
+    """A bucket's routing mode, resolved against one view of the cluster.
 
     Attributes:
-        leader: The number of the one coordinator of all keys, if there is one.
+        leader: With ``updates=one``, the number of the node that coordinates all keys; otherwise None.
         is_anywhere: Any replica may coordinate an update.
-        ranks: The rank of each node's site, if one site serves each key; else empty.
-        is_local: A site keeps serving even if all of its primaries are demoted.
-        has_home: All sites have the same ``ranks``.
+        ranks: The rank of each node's site (lowest first) if one site serves each key; otherwise empty.
+        is_local: The bucket has ``w=local``, so a site keeps serving even if all its primaries are demoted.
+        has_home: The bucket has a home site, so all sites compute the same ``ranks``.
     """
 
     targets: Targets
@@ -97,8 +99,8 @@ class Topology(NamedTuple):
     """The broken links between running nodes, as far as this node knows them.
 
     Attributes:
-        indirect: The nodes that are down for this node, but that other nodes connect it to.
-        demoted: Those of them that are demoted.
+        indirect: The nodes that this node has no link to, but can reach through other nodes.
+        demoted: The indirect nodes that are demoted.
         broken: The two ends of each broken link.
     """
 
@@ -107,7 +109,7 @@ class Topology(NamedTuple):
     broken: frozenset[frozenset[NodeId]] = frozenset()
 
     def links(self, view: View) -> Mask:
-        """Whether two running nodes are linked, by their numbers. A link without a report counts as up."""
+        """Return the adjacency matrix of the running nodes. A link counts as up unless reported broken."""
         is_live = np.array(view.up, dtype=np.bool_) | mask_of(view.nodes, self.indirect)
         links = is_live[:, None] & is_live
         numbers = {node: number for number, node in enumerate(view.nodes)}
@@ -118,15 +120,15 @@ class Topology(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """All that decides on the coordinator of each key.
+    """The cluster state from which each key's coordinator is computed.
 
     Attributes:
-        passed_over: The nodes that are up, and coordinate only the keys that have no other primary left.
-        missing: The nodes that are down, and not demoted yet. Their keys wait.
-        modes: The ``mode_of`` each bucket that has one.
-        nearest: The sites by distance, as the nodes of this site have agreed.
-        unfit: The nodes that take no writes, or are catching up. Another site serves if a site has no others.
-        lags: The buckets with stale replicas.
+        passed_over: The demoted nodes. They are up, but coordinate only keys with no other primary left.
+        missing: The nodes that are down, but not demoted yet. Updates of their keys wait.
+        modes: The routing mode of each bucket that has one (``mode_of``).
+        nearest: The sites in order of distance, as agreed by the nodes of this site.
+        unfit: The nodes that refuse writes or are catching up. A site with only such nodes is bypassed.
+        lags: The failback state of each bucket that has stale replicas.
     """
 
     view: View
@@ -139,7 +141,7 @@ class Choice(NamedTuple):
     lags: Mapping[bytes, Lag] = {}
 
     def rule(self, bucket: Bucket) -> Rule:
-        """A bucket's name decides which node is its one coordinator, so buckets load different nodes."""
+        """Resolve a bucket's mode. With ``updates=one``, its name picks the node, which spreads the load."""
         view, mode = self.view, self.modes.get(bucket.name)
         targets, count = view.targets(bucket.properties.n, bucket.name), len(view.nodes)
         if mode is None:
@@ -156,26 +158,26 @@ class Choice(NamedTuple):
         return rule._replace(leader=None if leader == NOBODY else leader)
 
     def ranks(self, home: str = "") -> tuple[int, ...]:
-        """The rank of each node's site: by distance, or else the home and then the others by name."""
+        """Rank each node's site: by distance, or with a ``home`` that site first and the rest by name."""
         names = self.view.site_names
         order = [home, *sorted(names)] if home else [names[0], *self.nearest, *sorted(names)]
         return tuple([order.index(names[site]) for site in self.view.sites])
 
     def coordinators(self, rule: Rule) -> Numbers:
-        """The coordinator of each partition's updates. That is a fallback if no primary is left."""
+        """Return the coordinator of each partition's updates, which is a fallback if no primary is left."""
         nearest = selection.coordinators(rule.targets)
         if rule.leader is not None:
             return np.full_like(nearest, rule.leader)
         return self._best(rule.targets.primaries, rule, nearest)
 
     def skipped(self, rule: Rule) -> frozenset[NodeId]:
-        """Return the primaries that are down or unfit, and for which a later site serves some partition."""
+        """Return the down or unfit primaries that are bypassed, because a later site serves their keys."""
         if not rule.is_local:
             return frozenset()
         nodes, primaries, ranks = self.view.nodes, rule.targets.primaries, np.array([*rule.ranks, -1])
         serving = ranks[np.minimum(self.coordinators(rule), len(nodes))]
         is_running = self._running()
-        # A fallback that coordinates without any primary keeps only hints.
+        # A fallback that coordinates without any primary stores only hints, so it bypasses no site.
         is_skipped = (ranks[primaries] < serving[:, None]) & is_running[primaries].any(axis=1, keepdims=True)
         is_skipped &= (~is_running | mask_of(nodes, self.unfit))[primaries]
         return frozenset(nodes[number] for number in np.unique(primaries[is_skipped]).tolist())
@@ -185,7 +187,7 @@ class Choice(NamedTuple):
         return np.array(self.view.up, dtype=np.bool_) | mask_of(self.view.nodes, unlinked)
 
     def linked(self) -> Choice:
-        """The choice among the nodes that this node has links to."""
+        """Return these inputs restricted to the nodes that this node has a direct link to."""
         return self._replace(missing=frozenset(), topology=Topology())
 
     def _best(self, candidates: Numbers, rule: Rule, otherwise: Numbers) -> Numbers:
@@ -207,15 +209,16 @@ class Choice(NamedTuple):
 
 
 class Serving(NamedTuple):
-    """The sites that serve one bucket in a cluster with several sites, by partition.
+    """The sites that serve one bucket, by partition, in a cluster with several sites.
 
     Attributes:
-        sites: The site that runs all commands; None if any site does.
-        quorums: The ``local`` quorums of the replicas, and during a move also of the next replicas.
-        is_relayed: Broken links keep this node from a quorum of primaries, so commands go as updates do.
+        sites: The site that runs all commands on the partition; None if any site may.
+        quorums: The ``local`` quorums of the replicas, and during rebalancing also of the next replicas.
+        is_relayed: Broken links cut this node off from a quorum of primaries, so all commands are routed like
+            updates.
         reads: The ``local`` quorums of reads. They include all sites if the usual quorum may lack writes.
-        needs_anti_entropy: This node is a stand-in for one of its own partitions, and reads that from all
-            sites until it has run anti-entropy.
+        needs_anti_entropy: This node serves one of its own partitions as a fallback site, and reads it from
+            all sites until it has run anti-entropy.
     """
 
     sites: Integers | None
@@ -229,9 +232,9 @@ class Updaters(NamedTuple):
     """The coordinators of one bucket's updates, by partition.
 
     Attributes:
-        chosen: The coordinator, or the best linked node if it has no link to this one; NOBODY without any.
-        waits: The updates must wait, because the coordinator is changing or out of reach.
-        relays: For updates that would wait, a peer that has a link to their coordinator; else NOBODY.
+        chosen: The coordinator, or the best linked node if there is no link to it; ``NOBODY`` if none.
+        waits: The updates must wait, because the coordinator is changing or unreachable.
+        relays: For updates that would wait, a peer with a link to their coordinator; otherwise ``NOBODY``.
     """
 
     chosen: Numbers
@@ -241,23 +244,23 @@ class Updaters(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """The coordinators as this node sees them now. Each change makes a new object.
+    """An immutable snapshot of this node's routing state, which caches the tables derived from it.
 
     Attributes:
-        earlier: The choices since the last one that all nodes have confirmed. This node begins updates of a
-            key only if it coordinates the key in all of them.
-        avoided: The nodes that get reads and blind writes only if no other replica can.
-        holds_updates: This node begins no updates, for example because it is about to be demoted.
-        disagreeing: The nodes that know another layout or other buckets. An update could circle among them.
-        epochs: The epoch of each node (``node/takeover/messages.py``).
-        tag: A number that is equal at two nodes if they have the same view.
-        refilling: The nodes that answer, and have lost their data.
-        unreached: While there are such nodes, the number of nodes that do not answer.
+        earlier: The inputs since the last ones that all nodes have confirmed. This node starts an update only
+            if it coordinates the key under all of them, so that no key has two coordinators.
+        avoided: The nodes that get reads and blind writes only if no other replica can take them.
+        holds_updates: This node starts no updates, for example because it is about to be demoted.
+        disagreeing: The nodes with a different layout or bucket modes. An update could loop among them.
+        epochs: The takeover epoch of each node, which is odd if it is demoted (``takeover/messages.py``).
+        tag: A number that is equal on two nodes if they have the same takeover view.
+        refilling: The nodes that respond, but have lost their data and are copying it back.
+        unreached: While some node is refilling, the number of nodes that do not respond.
         site: The routes of buckets with ``w=local``, on which only the nodes of one site agree. None in a
             cluster with one site.
         responsive: In ``site``, while some node is down or unfit: the nodes that answer reads.
-        has_run_anti_entropy: This node has run anti-entropy with all live replicas since the available nodes
-            last changed.
+        has_run_anti_entropy: This node has run anti-entropy with all live replicas since the set of available
+            nodes last changed.
     """
 
     choice: Choice
@@ -294,30 +297,30 @@ class Routes:
         return bool(self.earlier or (self.site and (self.site.earlier or self.site.choice.lags)))
 
     def of(self, bucket: Bucket) -> Routes:
-        """The routes that hold for a bucket: ``site``, or these."""
+        """Return the routes that apply to a bucket: ``site`` if it has ``w=local``, or else ``self``."""
         if self.site is None or (mode := self.choice.modes.get(bucket.name)) is None:
             return self
         return self.site if mode.is_local else self
 
     def lagging(self, bucket: Bucket) -> frozenset[NodeId]:
-        """Return the demoted or stale nodes, which answer for a whole partition only if no other can."""
+        """Return the demoted or stale nodes, which serve whole partitions only as a last resort."""
         routes = self.of(bucket)
         return routes.avoided | routes.choice.lags.get(bucket.name, Lag()).bypassed
 
     def relay_sites(self) -> list[int]:
-        """Return the sites for ``selection.by_relay``. A node that is demoted in any scope relays nothing."""
+        """Return each node's site for ``selection.by_relay``. Demoted nodes get 0, so they relay nothing."""
         avoided, view = self.avoided | (self.site or self).avoided, self.view
         return [0 if node in avoided else site for node, site in zip(view.nodes, view.sites, strict=True)]
 
     def widened(self, sizes: QuorumSizes, n: int) -> QuorumSizes:
-        """Let a read wait for one more replica for each that is being refilled, as far as replicas answer."""
+        """Raise R by one for each refilling node, which may lack data, up to the number that respond."""
         if not self.refilling or (sizes.r < 0 and len(self.view.site_names) > 1):
             return sizes
         r = sizes.r if sizes.r >= 0 else n // 2 + 1
         return sizes._replace(r=max(r, min(r + len({*map(node_of, self.refilling)}), n - self.unreached)))
 
     def _rules(self, bucket: Bucket) -> tuple[Rule, ...]:
-        return tuple([one.rule(bucket) for one in (self.choice, *self.earlier)])
+        return tuple([inputs.rule(bucket) for inputs in (self.choice, *self.earlier)])
 
     def serving(self, bucket: Bucket) -> Serving | None:
         """The sites that serve a bucket; None in a cluster with one site."""
@@ -353,7 +356,7 @@ class Routes:
         is_relayed |= selection.sites_of(targets, selection.coordinators(targets, sites=sites[0])) != sites[0]
         if not (rule.is_local and self.responsive and targets.n):
             return Serving(sites[0], quorums, is_relayed, quorums[0])
-        # Anti-entropy vouches only for this node's own replicas, which all of its reads include.
+        # Anti-entropy makes only this node's own replicas current, and all of its reads include them.
         is_own = (targets.primaries == targets.me).any(axis=1) & (sites[0] == 0)
         is_current = is_own & self.has_run_anti_entropy
         rows = selection.is_stand_in(targets, quorums[0], sites[0], rule.ranks) & ~is_current
@@ -367,7 +370,7 @@ class Routes:
     def coordinators(
         self, bucket: Bucket, refusers: Collection[NodeId] = (), ranking: tuple[NodeId, ...] = ()
     ) -> Numbers:
-        """The coordinators of a bucket's reads and blind writes; NOBODY where they are relayed."""
+        """Return the coordinators of reads and blind writes; ``NOBODY`` where they must be relayed."""
         targets, serving = self.view.targets(bucket.properties.n, bucket.name), self.serving(bucket)
         avoided = self.of(bucket).avoided.union(refusers)
         if serving is None:
@@ -388,18 +391,18 @@ class Routes:
         return routes._for_clients[rule]
 
     def updaters(self, bucket: Bucket) -> Updaters:
-        """The coordinators of a bucket. One with updates anywhere needs them only to take elements."""
+        """Return a bucket's update coordinators. With ``updates=anywhere``, only pops use them."""
         if (routes := self.of(bucket)) is not self:
             return routes.updaters(bucket)
         rules = self._rules(bucket)
         if rules not in self._updaters:
             view, rule = self.view, rules[0]
             chosen = self.choice.coordinators(rule)
-            is_kept = np.full(len(chosen), not (self.holds_updates or rule.lag.is_contested))
-            for one, then in zip(self.earlier, rules[1:], strict=True):
-                is_alike = then.is_anywhere <= rule.is_anywhere and then.is_local == rule.is_local
-                is_kept &= (one.coordinators(then) == one.view.me) & is_alike
-            waits = (chosen == view.me) & ~is_kept
+            is_stable = np.full(len(chosen), not (self.holds_updates or rule.lag.is_contested))
+            for inputs, old_rule in zip(self.earlier, rules[1:], strict=True):
+                is_alike = old_rule.is_anywhere <= rule.is_anywhere and old_rule.is_local == rule.is_local
+                is_stable &= (inputs.coordinators(old_rule) == inputs.view.me) & is_alike
+            waits = (chosen == view.me) & ~is_stable
             relays, missing, indirect = np.full_like(chosen, NOBODY), self.choice.missing, self.indirect
             if missing or indirect:
                 serving = self.serving(bucket) if rule.is_local else None
@@ -421,16 +424,18 @@ class Routes:
         return self._updaters[rules]
 
     def _lacks_majority(self, targets: Targets) -> Mask:
-        """The partitions whose quorum would miss the writes that an unlinked primary takes for others."""
+        """Return the partitions that have an indirect primary, whose writes a sloppy quorum could miss."""
         is_indirect = mask_of(self.view.nodes, self.indirect)
         sides = filter(None, (targets, targets.also))
-        needs = [is_indirect[one.primaries].any(axis=1) & (one.live_primaries <= one.n // 2) for one in sides]
+        needs = [
+            is_indirect[side.primaries].any(axis=1) & (side.live_primaries <= side.n // 2) for side in sides
+        ]
         return needs[0] | needs[-1]
 
     def asked(self, bucket: Bucket, targets: Targets) -> Numbers:
-        """The nodes in the places of a bucket's primaries, as in ``selection.reachable``.
+        """Return the node to contact for each primary: itself or its fallback (``selection.reachable``).
 
-        With ``w=each``, a primary that is only unlinked has no fallback, because it still serves local reads.
+        With ``w=each``, an indirect primary gets no fallback, because it still serves local reads.
         """
         asked = selection.reachable(targets)
         if bucket.properties.w != "each" or len(self.view.site_names) < 2:
@@ -438,16 +443,16 @@ class Routes:
         return np.where(mask_of(targets.nodes, self.indirect)[targets.primaries], np.uint16(NOBODY), asked)
 
     def direct_partitions(self, bucket: Bucket) -> bytes:
-        """A flag for each partition whose reads need no coordinator among its replicas; empty for none."""
+        """Return one byte per partition, 1 if it allows direct reads (``direct_reads.py``), or ``b""``."""
         view, properties = self.view, bucket.properties
-        # The coordinator of a cache's read records the use of the key.
+        # A cache's reads must go through a replica, which records the access for eviction.
         if bucket.evicts or not view.layout.is_settled or self.refilling:
             return b""
         key = self._rules(bucket), properties.r, properties.w, properties.pr
         if key not in self._direct:
             targets = view.targets(properties.n, bucket.name)
             r, w, pr, _ = quorum_sizes_of(properties, None, targets.n)
-            # With smaller quorums, only the coordinator is sure to have this node's earlier writes.
+            # Unless R and W overlap, only the usual coordinator is sure to have this node's earlier writes.
             intersects = (r > 1 and r + w > targets.n) or max(r, w) < 0
             live = (self.asked(bucket, targets) == targets.primaries).sum(axis=1)
             is_direct = (targets.primaries != view.me).all(axis=1) & (
@@ -457,10 +462,10 @@ class Routes:
         return self._direct[key]
 
     def table(self, bucket: Bucket, *, ranking: tuple[NodeId, ...] = ()) -> quorum.Table:
-        """The kernel's routing table for a bucket.
+        """Return the quorum kernel's routing table for a bucket.
 
         Args:
-            ranking: Preferred nodes. The table is then only for requests that need no order.
+            ranking: A policy's preferred nodes. The table then suits only requests that need no ordering.
         """
         if (routes := self.of(bucket)) is not self:
             return routes.table(bucket, ranking=ranking)
@@ -473,7 +478,7 @@ class Routes:
             also, serving = targets.also, self.serving(bucket)
             writes_back = quorum_sizes_of(bucket.properties, None, targets.n).needs_write_back(targets.n)
             if writes_back or (serving is not None and serving.needs_anti_entropy):
-                # Only handlers write back, and only they give every update a read quorum of its own.
+                # Use the slow path: only handlers write back, and give every update its own read quorum.
                 updaters = np.full(len(targets.primaries), NOBODY, dtype=np.uint16).tobytes()
             elif not (rules[0].is_anywhere or view.alone):
                 chosen, waits, _ = self.updaters(bucket)
@@ -499,10 +504,10 @@ class Routes:
 
 
 class Routing:
-    """Chooses the node for a key by the present routes.
+    """Looks up the node for a single key in the current routes, for requests outside the fast path.
 
     Args:
-        owner: ``BucketProtocol.leader``.
+        owner: Returns the leader of a strongly consistent key (``BucketProtocol.leader``).
     """
 
     def __init__(
@@ -516,45 +521,47 @@ class Routing:
         self._buckets = buckets
 
     def route(self, bucket: bytes, key: bytes, *, single: bool = False) -> NodeId | None:
-        """The coordinator of a key's updates; None for this node, and if no node can be reached.
+        """Return the coordinator of a key's updates; None if it is this node, or if none is reachable.
 
         Args:
-            single: Take one node for all, even if the bucket has its updates done anywhere.
+            single: Return the one coordinator that all nodes agree on, even with ``updates=anywhere``.
         """
-        routes, found = self._routes(), self._buckets.get(bucket)
-        if found.is_exact or routes.view.alone or (not single and are_updates_anywhere(found.properties)):
+        routes, resolved = self._routes(), self._buckets.get(bucket)
+        if (
+            resolved.is_exact
+            or routes.view.alone
+            or (not single and are_updates_anywhere(resolved.properties))
+        ):
             return self.holder(bucket, key)
-        return _node_in(routes.view, routes.updaters(found).chosen, found, key)
+        return _node_in(routes.view, routes.updaters(resolved).chosen, resolved, key)
 
     def earlier_coordinator(self, bucket: bytes, key: bytes) -> NodeId | None:
-        """A key's coordinator without ``updates=one``; None for this node, and in other buckets."""
-        choice, found = self._routes().choice, self._buckets.get(bucket)
-        if (rule := choice.rule(found)).leader is None:
+        """Return a key's coordinator as if ``updates=one`` were off; None for this node or other buckets."""
+        choice, resolved = self._routes().choice, self._buckets.get(bucket)
+        if (rule := choice.rule(resolved)).leader is None:
             return None
-        return _node_in(choice.view, choice.coordinators(rule._replace(leader=None)), found, key)
+        return _node_in(choice.view, choice.coordinators(rule._replace(leader=None)), resolved, key)
 
     def holder(self, bucket: bytes, key: bytes, refusers: Collection[NodeId] = ()) -> NodeId | None:
-        """A node that holds a key, for reads and for writes that need no old value.
-
-        None stands for this node, and is also given if no node can be reached.
+        """Return a replica to coordinate a key's reads and blind writes; None for this node or no node.
 
         Args:
-            refusers: Nodes that have refused the write. They are avoided.
+            refusers: Nodes that have already refused the write. They are chosen last.
         """
-        routes, found = self._routes(), self._buckets.get(bucket)
+        routes, resolved = self._routes(), self._buckets.get(bucket)
         view = routes.view
-        if found.is_exact:
+        if resolved.is_exact:
             return self._owner(bucket, key)
         if view.alone:
             return None
-        partition = view.partition_of(HashedKey.of(found, key).digest)
-        targets = view.targets(found.properties.n, bucket)
-        serving = routes.serving(found)
+        partition = view.partition_of(HashedKey.of(resolved, key).digest)
+        targets = view.targets(resolved.properties.n, bucket)
+        serving = routes.serving(resolved)
         number = selection.command_replica(
             targets,
             partition,
             refusers,
-            routes.of(found).avoided,
+            routes.of(resolved).avoided,
             None if serving is None or serving.sites is None else int(serving.sites[partition]),
         )
         return None if number in (view.me, NOBODY) else view.nodes[number]
@@ -568,7 +575,7 @@ class Routing:
                 raise InvalidRequest(f"{name}={asked} is more than the {effective} replica(s) of this bucket")
 
     def effective_n(self, bucket: bytes) -> int:
-        """Replicas a key of the bucket has: min(N, nodes in the layout)."""
+        """Return the number of replicas that each key of a bucket has: min(N, nodes in the layout)."""
         return self._routes().view.targets(self._buckets.properties(bucket).n, bucket).n
 
 
@@ -579,5 +586,5 @@ def _node_in(view: View, chosen: Numbers, bucket: Bucket, key: bytes) -> NodeId 
 
 @lru_cache(maxsize=1024)
 def node_hint(node: NodeId) -> int:
-    """The number by which a context names a node."""
+    """Return the 64-bit hash by which a causal context names the node that issued it."""
     return int.from_bytes(digest.digest(node.encode())[:8], "big")

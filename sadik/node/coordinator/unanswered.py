@@ -1,7 +1,11 @@
-"""Requests of batches that get no answer: they cannot be sent, their link breaks, or their time is up.
+"""Failure handling for requests without a reply: they cannot be sent, their link breaks, or they time out.
 
-A replica that is given up counts against the quorum, and gets hints for its writes. Forwarded reads are done
-from here. Forwarded writes fail, and their outcome is unknown.
+``QuorumTracker`` delegates these cases to this module. What happens depends on the request:
+
+- A replica that is abandoned counts as a failure in the quorum, and gets hints for its writes.
+- A forwarded read that is slow, or whose link breaks, is hedged: it gets the status AGAIN, so that the slow
+  path repeats it from this node.
+- A forwarded write fails with an unknown outcome. It is not resent, because it could be applied twice.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class UnansweredRequests:
-    """Gives up the requests that get no answer. ``hedged`` counts the hedged reads."""
+    """Abandons the requests that get no reply. ``hedged`` counts the hedged reads."""
 
     def __init__(
         self,
@@ -45,7 +49,7 @@ class UnansweredRequests:
         peers.on_batch(Kind.SPREAD | REPLY, self._on_unpassed)
 
     def on_link_down(self, node: NodeId, reason: str) -> None:
-        """Give up the requests to a node. They may have arrived."""
+        """Abandon the requests sent to, or relayed by, a disconnected node. They may have arrived."""
         for number, request in list(self._asked.items()):
             if node in (request.node, request.relay) and request.what != quorum.DISK:
                 if request.what == quorum.FORWARD:
@@ -53,26 +57,26 @@ class UnansweredRequests:
                 self._lose(number, f"its link broke: {reason}")
 
     def _on_unpassed(self, replies: Replies) -> None:
-        """Give up the requests that a node could not pass on."""
+        """Abandon the requests that a relay could not forward (``relays.py``)."""
         for node, frame in replies:
             if frame.request in self._asked and self._asked[frame.request].relay == node:
                 self._lose(frame.request, f"node {node} does not reach it")
 
     def lose_unsent(self, numbers: list[int]) -> None:
-        """Give up requests that a link did not take."""
+        """Abandon requests that could not be queued on their link."""
         for number in numbers:
             self._lose(number, "its queue is full, or its link is down", sent=False)
 
     def lose_overdue(self, now_ns: int) -> None:
-        """Give up the requests of batches that have reached their deadline."""
+        """Abandon the requests of the batches that have reached their deadline."""
         for number, request in list(self._asked.items()):
             if request.flight.deadline_ns <= now_ns and number in self._asked:
                 self._lose(number, "it did not answer in time")
 
     def lose_needless(self, nodes: Collection[NodeId], before_ns: int) -> None:
-        """Give up the old requests to some silent replicas, if their batches have their quorums.
+        """Abandon the old requests to unresponsive replicas, if all operations of their batches are decided.
 
-        Otherwise they would pile up until the link closes, and all become hints in one turn.
+        Otherwise these requests would pile up until the link closes, and then all become hints in one turn.
         """
         old = takewhile(lambda pair: pair[1].sent_ns < before_ns, self._asked.items())
         for number, request in list(old):
@@ -93,10 +97,10 @@ class UnansweredRequests:
     # Operations that another node coordinates.
 
     def hold_back(self, flight: Flight, index: bytes) -> None:
-        """Leave the operations for a silent coordinator to the handlers, which can wait for a takeover."""
+        """Leave an unresponsive coordinator's operations to the handlers, which can wait for a takeover."""
         for i in memoryview(index).cast("i"):
             flight.batch.status[i] = columns.AGAIN
-        # The other shares of the batch are not sent yet, so it must not end.
+        # The batch's remaining shares are not sent yet, so it must not be released.
         flight.open += 1
         self._quorums.decide(flight, flight.tally.finish(index))
         flight.open -= 1
@@ -109,45 +113,51 @@ class UnansweredRequests:
                 self.read_here(request)
 
     def read_here(self, request: ReplicaRequest) -> None:
-        """Repeat forwarded reads from this node, and ignore a later answer of their coordinator."""
+        """Hedge forwarded reads: return them for a retry from this node, and ignore their later reply."""
         flight, index = request.flight, request.index
         if all(flight.batch.kinds[i] & columns.WRITES for i in memoryview(index).cast("i")):
             return
-        chosen = np.frombuffer(index, np.int32)
-        chosen = _without_writes(flight, chosen[np.frombuffer(flight.tally.undecided(index), np.bool_)])
-        if len(chosen):
-            self._hedged.value += len(chosen)
-            for i in chosen.tolist():
+        reads = np.frombuffer(index, np.int32)
+        reads = _without_writes(flight, reads[np.frombuffer(flight.tally.undecided(index), np.bool_)])
+        if len(reads):
+            self._hedged.value += len(reads)
+            for i in reads.tolist():
                 flight.batch.status[i] = columns.AGAIN
-            self._quorums.decide(flight, flight.tally.finish(chosen.tobytes()))
+            self._quorums.decide(flight, flight.tally.finish(reads.tobytes()))
 
     def give_up(self, request: ReplicaRequest, reason: str, *, sent: bool = True) -> None:
-        """Fail forwarded operations that get no answer."""
+        """Fail the undecided operations of a FORWARD request that will get no reply.
+
+        Args:
+            sent: False if the request never left this node, so that it certainly had no effect.
+        """
         flight, node, index = request.flight, request.node, request.index
         flight.open -= 1
         text = f"node {node}: {reason}"
-        # A second coordinator might do a write twice, so its outcome stays unknown.
-        unknown = Unavailable(f"{text}; may have been applied", maybe_applied=True)
-        unread = Unavailable(f"{text}; nothing was read")
+        # A second coordinator might apply a write twice, so its outcome stays unknown.
+        outcome_unknown = Unavailable(f"{text}; may have been applied", maybe_applied=True)
+        read_failed = Unavailable(f"{text}; nothing was read")
         if not sent:
-            unknown = unread = Overloaded(f"{text}; nothing was done")
+            outcome_unknown = read_failed = Overloaded(f"{text}; nothing was done")
         undecided = np.frombuffer(flight.tally.undecided(index), np.bool_)
         for i in np.frombuffer(index, np.int32)[undecided].tolist():
             flight.batch.status[i] = columns.FAILED
-            flight.batch.errors[i] = unknown if flight.batch.kinds[i] & columns.WRITES else unread
+            flight.batch.errors[i] = (
+                outcome_unknown if flight.batch.kinds[i] & columns.WRITES else read_failed
+            )
         refusals.leave_to_others(flight.batch, index, self._quorums.routes, node)
         self._quorums.decide(flight, flight.tally.finish(index))
 
 
 def _without_writes(flight: Flight, index: npt.NDArray[np.int32]) -> npt.NDArray[np.int32]:
-    """Filter the operations ``index`` for those in runs without a write.
+    """Return those of the operations ``index`` whose runs contain no write.
 
-    In other runs a second read would see the writes that follow the first read.
+    In any other run, a repeated read would see the writes that followed the original read.
     """
     batch = flight.batch
     kinds = np.frombuffer(batch.kinds, np.uint8, batch.count)
     writes = np.concatenate(([0], np.cumsum(kinds & columns.WRITES > 0)))
     stops = np.asarray(flight.stops)
-    written = writes[stops] > writes[np.concatenate(([0], stops[:-1]))]
-    chosen: npt.NDArray[np.int32] = index[~written[np.searchsorted(stops, index, side="right")]]
+    run_has_writes = writes[stops] > writes[np.concatenate(([0], stops[:-1]))]
+    chosen: npt.NDArray[np.int32] = index[~run_has_writes[np.searchsorted(stops, index, side="right")]]
     return chosen

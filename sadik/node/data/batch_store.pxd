@@ -49,7 +49,7 @@ cdef class BatchStore(RecordOwner):
     cpdef check_losses(self)
     cpdef compare(self, count, digests, fingerprints)
     cpdef uint64_t stamp_above(self, uint64_t stamp) except? 0
-    @cython.locals(record=Record, batch=Batch, items=list, met=list, newest_only=bint)
+    @cython.locals(record=Record, batch=Batch, items=list, base_sets=list, newest_only=bint)
     cpdef batch_of(self, records)
     @cython.locals(record=Record, stamp_last=uint64_t)
     cpdef commit_batch(self, Batch batch, records)

@@ -1,6 +1,11 @@
-"""The part of a batch that a node does on its own data: read, apply or merge, store, compare.
+"""Runs batches on the local replica (Dynamo 5): read, apply or merge, store, and compare.
 
-The coordinator and the replica both write through ``BatchStore``.
+A coordinator calls ``lay_out``, ``read`` and ``apply`` for the operations of its clients, and
+``commit_batch`` for transactions. A replica calls ``merge`` for the version sets of other nodes, and
+``compare`` for their reads. ``store.py`` adds access to single records.
+
+All these writes end in ``_store``, which keeps the hybrid clock, the change feed, the expiry index and the
+Merkle trees consistent with the engine. It returns a *ticket*, with which the caller can wait for the fsync.
 
 This module is compiled (``batch_store.pxd``).
 """
@@ -36,9 +41,9 @@ from sadik.storage.log_engine import cold_reads_of
 from sadik.storage.losses import LossWatch
 
 NOT_STORED: Final = 5
-"""Status of a version set that the engine did not take. ``replica.merge`` has the other statuses."""
+"""The status of a version set that the engine failed to store. ``replica.merge`` defines the others."""
 NO_MEMORY: Final = 6
-"""Status of a version set for which the node has no memory."""
+"""The status of a version set that was rejected because the node's memory is full."""
 _NEVER_MS: Final = (1 << 63) - 1
 
 RunContext = Callable[[DotSource | None, columns.Batch, int, int, bytes | None], tuple[bytes, bytes] | None]
@@ -55,19 +60,20 @@ class BatchSpan:
 
 
 class BatchStore(RecordOwner):
-    """Runs batches on an engine, and keeps indexes and Merkle trees in step with it.
+    """Runs batches on a storage engine, and keeps the indexes and Merkle trees consistent with it.
 
     Attributes:
-        actor: The actor id of this run. A new one is drawn whenever stored sets were given up or lost.
-        backdating: Says how far back an update may be dated.
-        bound: Lies above every stamp on this disk, those of earlier runs too.
-        applied_at: The wall clock at the latest ``apply``, as a stamp.
-        ticket_last: Ticket of the latest write.
-        refusal: Why the engine has refused the latest write; None if it took the write.
-        memory: Says whether the node has memory for more data.
-        deadlines: Stored keys of which a value will expire.
-        observer: Sees all changes.
-        changes: Tells its listeners of changed keys.
+        actor: The actor ID in this node's dots. A new one is drawn at each start, and whenever stored version
+            sets were discarded or lost.
+        backdating: Limits how far back an update's timestamp may lie (``stamps.py``, ``fence.py``).
+        bound: A persistent upper bound of every timestamp on this disk, including those of earlier runs.
+        applied_at: The wall clock at the latest ``apply``, as a timestamp.
+        ticket_last: The ticket of the latest write.
+        refusal: The error with which the engine rejected the latest write; None if it succeeded.
+        memory: Tracks whether the node has memory for more data.
+        deadlines: The expiry index: stored records that have a value which will expire.
+        observer: Updates derived state after every change.
+        changes: Notifies listeners of changed keys.
         run_context: ``ContextOperations.run``, which the node sets.
     """
 
@@ -108,15 +114,15 @@ class BatchStore(RecordOwner):
         self.observer = observer
 
     def lay_out(self, batch: columns.Batch, merging: bool = False) -> None:
-        """Fill in the spaces, floors and properties of a batch's buckets.
+        """Resolve a batch's buckets: set ``batch.spans``, and each operation's space and flush timestamp.
 
-        A bucket is recorded before its first write. Reads record nothing, so names that nobody writes to
-        take no room.
+        A bucket is persisted before its first write. Reads persist nothing, so bucket names that are never
+        written take no disk space.
 
         Args:
-            merging: The data comes from another node, which has checked the limit of buckets.
+            merging: The data comes from another node, which has already checked the limit on buckets.
         Raises:
-            InvalidRequest, LimitReached, StorageError: A bucket cannot be recorded.
+            InvalidRequest, LimitReached, StorageError: A new bucket cannot be persisted.
         """
         spans: list[BatchSpan] = []
         for name, first, stop, writes in batch.buckets():
@@ -149,18 +155,18 @@ class BatchStore(RecordOwner):
     # Reading.
 
     def read(self, batch: columns.Batch, digests: Buffer | None = None) -> ReadBatch:
-        """Read the stored sets of as many operations as the read limit allows, and of one at least.
+        """Read the stored version sets of as many operations as the read limit allows, and at least one.
 
         Args:
-            digests: Replace those of the batch.
+            digests: The digests to read instead of the batch's own.
         """
-        # A value may grow by every write of the batch.
-        is_short = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
-        count = batch.count if is_short else self._answerable(batch)
+        # Each read returns at most all bytes that the batch writes, so a small batch needs no closer check.
+        fits = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
+        count = batch.count if fits else self._answerable(batch)
         return self._read(count, batch.digests if digests is None else digests)
 
     def _reads_own_writes(self, batch: columns.Batch) -> bool:
-        """Whether the values that a batch writes may make the replies to its reads too long."""
+        """Return True if reads of values that the same batch writes may exceed the read limit."""
         if batch.writes in (0, batch.count):
             return False
         has_appends = batch.kinds.find(columns.APPEND, 0, batch.count) >= 0
@@ -172,27 +178,29 @@ class BatchStore(RecordOwner):
         return stored
 
     def check_losses(self) -> None:
-        """Draw a new actor if the engine has lost anything.
+        """Draw a new actor ID if the engine has lost any data.
 
-        An actor may mint for a key only while its node holds all that it has minted there.
+        An actor may issue a dot for a key only while its node holds all of the actor's earlier writes to that
+        key. Otherwise its vector clock entry would cover, and so delete, values that only other replicas
+        still have.
         """
         if self._losses.has_news():
             self.redraw_actor()
 
     def _answerable(self, batch: columns.Batch) -> int:
-        """The number of operations whose replies stay within the read limit together.
+        """Return the number of leading operations whose replies together stay within the read limit.
 
-        The engine counts the bytes that it reads, but not reads of values that the same batch writes. One
-        SET of a megabyte and a thousand GETs of it fit into a megabyte of input, and their replies into a
-        gigabyte.
+        The engine limits the bytes that it reads, but does not see reads of values that the same batch
+        writes. One SET of a megabyte and a thousand GETs of it are a megabyte of input, but a gigabyte of
+        replies.
         """
         count = batch.count
-        links = np.frombuffer(batch.previous, np.int32, count)
+        previous_write = np.frombuffer(batch.previous, np.int32, count)
         lengths = np.frombuffer(batch.payload_lengths, np.int64, count)
         kinds = np.frombuffer(batch.kinds, np.uint8, count)
         appends = kinds == columns.APPEND
         lengths = np.where(appends, (lengths * appends).cumsum() + batch.longest, lengths)
-        repeated = np.where((links >= 0) & (kinds == columns.GET), lengths[links], 0)
+        repeated = np.where((previous_write >= 0) & (kinds == columns.GET), lengths[previous_write], 0)
         within = int(np.searchsorted(repeated.cumsum(), self.read_bytes_max, side="right"))
         return max(within, 1)
 
@@ -201,15 +209,16 @@ class BatchStore(RecordOwner):
             self.trees.note_unreadable(digest)
 
     def redraw_actor(self) -> None:
+        """Draw a new actor ID and rebuild the Merkle trees, after stored data was lost or discarded."""
         self._losses.accept()
         self.actor = draw_actor(self._entropy)
         if self.trees is not None:
             self.trees.rebuild()
 
     def compare(self, count: int, digests: Buffer, fingerprints: Buffer) -> replica.Compared:
-        """This node's answer to each of a coordinator's reads: "same", or its own set.
+        """Compare a coordinator's fingerprints with the stored version sets, and return those that differ.
 
-        The answer ends once it has reached the read limit. The remaining reads get the status UNREADABLE.
+        The result ends once it reaches the read limit. The remaining reads get the status UNREADABLE.
         """
         stored = self._read(count, digests)
         taken = stored.taken
@@ -219,29 +228,29 @@ class BatchStore(RecordOwner):
     def _compare_rest(
         self, count: int, digests: Buffer, fingerprints: Buffer, compared: replica.Compared
     ) -> replica.Compared:
-        """Go on with a comparison whose stored sets were too much for one read."""
+        """Continue a comparison whose stored version sets were too large for one read of the engine."""
         status, sets, offsets = compared
         while len(status) < count and len(sets) < self.read_bytes_max:
             done = len(status)
-            keys, wanted = memoryview(digests)[DIGEST_BYTES * done :], memoryview(fingerprints)[8 * done :]
+            keys, expected = memoryview(digests)[DIGEST_BYTES * done :], memoryview(fingerprints)[8 * done :]
             stored = self._read(count - done, keys)
             part = replica.compare_batch(
-                stored.taken, keys, wanted, stored.status, stored.data, stored.offsets
+                stored.taken, keys, expected, stored.status, stored.data, stored.offsets
             )
             status += part.status
             offsets += (np.frombuffer(part.set_offsets, np.int64)[1:] + len(sets)).tobytes()
             sets += part.sets
-        left = count - len(status)
-        status += bytes((replica.UNREADABLE,)) * left
-        offsets += bytes(offsets[-8:]) * left
+        unread = count - len(status)
+        status += bytes((replica.UNREADABLE,)) * unread
+        offsets += bytes(offsets[-8:]) * unread
         return replica.Compared(status, sets, offsets)
 
     # Writing.
 
     def stamp_above(self, stamp: int) -> int:
-        """A new stamp of this node, greater than ``stamp`` and than all earlier ones (``DotSource``).
+        """Return a new timestamp above ``stamp`` and above all earlier ones of this node (``DotSource``).
 
-        Raises ClockError if the stamp would be too far ahead of the wall clock.
+        Raises ``ClockError`` if it would be too far ahead of the wall clock.
         """
         return self.hybrid.mint(stamp)
 
@@ -250,8 +259,8 @@ class BatchStore(RecordOwner):
         return limit_at(max(0, wall_ms(self.clock)), self._offset_max_ms)
 
     def batch_of(self, records: Sequence[Record]) -> columns.Batch:
-        """Changed records as a batch of finished sets, for ``commit_batch``. Raises like ``lay_out``."""
-        items, met = [], []
+        """Pack changed records into a batch for ``commit_batch``. Raises like ``lay_out``."""
+        items, base_sets = [], []
         name, newest_only = b"", False
         for record in records:
             if record.bucket is not name:
@@ -260,15 +269,15 @@ class BatchStore(RecordOwner):
             if newest_only:
                 record.stored = versions.keep_newest(record.stored)
             items.append((record.digest, record.name, record.stored))
-            met.append(record.base)
+            base_sets.append(record.base)
         batch = columns.Batch.of_sets(items)
         self.lay_out(batch)
-        replica.describe(batch, met, max(0, wall_ms(self.clock)))
+        replica.describe(batch, base_sets, max(0, wall_ms(self.clock)))
         return batch
 
     def commit_batch(self, batch: columns.Batch, records: Sequence[Record]) -> int:
-        """Store the batch of some records (``batch_of``). Raises like ``apply``."""
-        # A key that is ahead of the clock has greater stamps than the clock gives.
+        """Store the result of ``batch_of``, and mark its records as unchanged. Raises like ``apply``."""
+        # A key that was written by a fast clock has greater timestamps than this node's clock has issued.
         stamp_last: int = self.hybrid.last
         for record in records:
             stamp_last = max(stamp_last, versions.stamp_max(record.stored))
@@ -281,11 +290,13 @@ class BatchStore(RecordOwner):
     def apply(
         self, batch: columns.Batch, stored: ReadBatch, asks: bool = False, has_asked: bool = False
     ) -> int:
-        """Run the reads and writes of a batch in order, on the sets that were read for it.
+        """Execute the reads and writes of a batch in order on its version sets, and store the results.
 
         Args:
-            asks: Operations that would make a collection are not done, and get the place ASKING.
-            has_asked: Other replicas were asked for the keys, so updates are backdated.
+            stored: The result of ``read`` for this batch.
+            asks: Operations that would create a collection need a quorum read first. They are skipped, and
+                marked as ASKING in ``Batch.places``.
+            has_asked: The keys were just read from a quorum, so updates are backdated (``stamps.py``).
         Returns:
             The ticket of the write; 0 if nothing was stored.
         Raises:
@@ -343,19 +354,19 @@ class BatchStore(RecordOwner):
         return ticket
 
     def _leave_out_growing(self, batch: columns.Batch) -> list[int]:
-        """Empty the sets that need more memory, so that the merge skips them; returns their places."""
+        """Blank out version sets that need more memory, so the merge skips them. Returns their indices."""
         refused = growing(self.engine, batch)
         for index in refused:
             batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
         return refused
 
     def _leave_out_misplaced(self, batch: columns.Batch) -> None:
-        """Empty the sets whose digests are of another generation, as a late hint or repair may bring them."""
-        given = bytes(batch.digests)
+        """Blank out version sets hashed for another generation of their bucket, as a late hint's may be."""
+        received = bytes(batch.digests)
         hash_names(batch, self.buckets.tagged, self.buckets.hasher)
-        if batch.digests != given:
+        if batch.digests != received:
             for index in range(batch.count):
-                if not given.startswith(batch.digest(index), DIGEST_BYTES * index):
+                if not received.startswith(batch.digest(index), DIGEST_BYTES * index):
                     batch.payload_lengths[8 * index : 8 * index + 8] = bytes(8)
 
     def _merge(self, batch: columns.Batch) -> int:
@@ -364,7 +375,7 @@ class BatchStore(RecordOwner):
             if span.bucket.generation or span.bucket.is_sealed:
                 may_be_misplaced = True
             if span.bucket.is_exact:
-                # Only an owner writes here. An empty set is refused as invalid.
+                # Only the leader writes to a strongly consistent bucket. A blank set is rejected as invalid.
                 batch.payload_lengths[8 * span.first : 8 * span.stop] = bytes(8 * (span.stop - span.first))
         if may_be_misplaced:
             self._leave_out_misplaced(batch)
@@ -377,7 +388,8 @@ class BatchStore(RecordOwner):
             self._note_replaced(batch, stored)
         done = stored.taken
         while done < batch.count:
-            # The stored sets may be much larger than the new ones. The rest is merged in parts.
+            # The stored version sets, which may be much larger than the incoming ones, exceeded the read
+            # limit. So the rest is merged in parts.
             rest = batch.pick(np.arange(done, batch.count, dtype=np.int32).tobytes())
             rest.link()
             self.lay_out(rest, True)
@@ -392,8 +404,9 @@ class BatchStore(RecordOwner):
         return ticket
 
     def _note_replaced(self, batch: columns.Batch, stored: ReadBatch) -> None:
-        """Request the repair of unreadable records that a merge has replaced, perhaps by older sets."""
-        # An engine in doubt calls every new key unreadable, and the node compares all of its data anyway.
+        """Request the repair of unreadable records that a merge has overwritten, possibly with older data."""
+        # An engine with unverified data reports every new key as unreadable, and the node then runs
+        # anti-entropy on all of its data anyway.
         for index in range(0 if self.engine.in_doubt else stored.taken):
             if stored.status[index] == ERROR and batch.status[index] == replica.MERGED:
                 self.note_unreadable(batch.digest(index))
@@ -405,11 +418,17 @@ class BatchStore(RecordOwner):
         return self.ticket_last
 
     def note_due(self, batch: columns.Batch, now_ms: int) -> None:
-        """Called after a merge in which ``Batch.due`` of some key may be 0, or the present time."""
+        """A hook after a merge that may have ended or revived a collection (``Batch.due`` is now, or 0)."""
 
     def _store(self, batch: columns.Batch, stamp_last: int, stamp_limit: int) -> int:
-        # A write that follows a read must win by its stamp, too, so the clock follows the stored stamps. It
-        # does not follow a key that a wrong clock has left in the future.
+        """Write a batch's version sets to the engine, update all derived state, and return the ticket.
+
+        Args:
+            stamp_last: The greatest timestamp in the batch.
+            stamp_limit: The greatest timestamp that a correct clock can have issued by now.
+        """
+        # A write that follows a read must also win by its timestamp, so the hybrid clock advances past all
+        # stored timestamps. It ignores those that a wrong clock has put into the future.
         if stamp_last <= stamp_limit:
             self.hybrid.advance(stamp_last)
         has_listeners = self.changes.has_listeners

@@ -12,7 +12,10 @@ cdef class ChangeFeed:
     cdef list _ends, _removed
 
 
-@cython.locals(digests=bytearray, found=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong, at=Py_ssize_t)
+@cython.locals(
+    digests=bytearray, indices=list, i=Py_ssize_t, high=Py_ssize_t, low=Py_ssize_t, token=cython.ulonglong,
+    offset=Py_ssize_t
+)
 cdef list _sifted(Batch batch, bytearray sieve, dict tokens)
-@cython.locals(found=list, i=Py_ssize_t)
+@cython.locals(writes=list, i=Py_ssize_t)
 cdef list _written(Batch batch, Py_ssize_t first, Py_ssize_t stop)

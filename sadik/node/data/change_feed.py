@@ -1,7 +1,8 @@
-"""The change feed: it reports every record that this node's replica stores or removes.
+"""The change feed: it reports every record that the local replica stores or removes.
 
-Clients, repair, expiry and eviction all write through the store, so a listener misses none of them. While
-nobody listens, the store reads one flag for each batch.
+Clients, repair, expiry and eviction all write through the store, so a listener misses none of them. The store
+calls ``prepare`` before a write and ``tell`` after it. Without listeners, it only checks one flag per batch.
+A record *ends* when it expires, is evicted or is removed.
 
 | listener | listens to |
 |---|---|
@@ -25,11 +26,11 @@ from sadik.node.data.items import Item, key_bytes, token_of
 from sadik.storage.engine import Engine, Entry
 
 KeyListener = Callable[[bytes, bytes, bytes], None]
-"""Takes the digest, the name and the new version set of a key or an element. A removed record has no set."""
+"""Takes the digest, name and new version set of a key or element. The set is empty if it was removed."""
 BucketListener = Callable[[bytes, list[Item]], None]
 """Takes the name of a bucket, and the digest, name and version set of its changed records."""
 EndListener = Callable[[Entry, bytes], "Callable[[], None] | None"]
-"""Takes a stored record, and the set that will replace it. Its result is called once that has happened."""
+"""Takes a stored record and the version set that will replace it. May return a callback for afterwards."""
 
 _SIEVE_BYTES: Final = 1 << 16
 _SIEVE_SHIFT: Final = 48
@@ -37,11 +38,11 @@ _COUNT_MAX: Final = 255
 
 
 class ChangeFeed:
-    """Calls the listeners of changed keys, before the cached collections are updated.
+    """Notifies listeners of changed records. This happens before the collection cache is updated.
 
     Attributes:
-        has_listeners: Somebody listens. Only then does the store call the feed.
-        is_evicting: The present write evicts its keys from a cache.
+        has_listeners: There is at least one listener. Only then does the store call the feed.
+        is_evicting: The current write evicts its keys from a cache.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -51,28 +52,29 @@ class ChangeFeed:
         self._of_buckets: dict[bytes, BucketListener] = {}
         self._of_ends: EndListener | None = None
         self._tracked: dict[bytes, dict[bytes, bytes]] = {}
-        # By two bytes of a digest, the number of such keys with listeners. So most writes need no lookup.
+        # A counting filter: by two bytes of a digest, the number of such keys with listeners. It saves most
+        # writes a dict lookup. A counter that reaches ``_COUNT_MAX`` stays there.
         self._sieve = bytearray(_SIEVE_BYTES)
-        # The news that ``prepare`` has read for the present write.
+        # The notifications that ``prepare`` has collected for the current write.
         self._ends: list[Callable[[], None]] = []
         self._removed: list[Item] = []
 
     # For listeners.
 
     def listen(self, token: int, listener: KeyListener) -> None:
-        """Report each change of a key and of its elements (``token_of``)."""
-        known = self._of_keys.get(token, ())
-        if not known and self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
+        """Report each change of a key and of its elements. ``token`` identifies the key (``token_of``)."""
+        listeners = self._of_keys.get(token, ())
+        if not listeners and self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
             self._sieve[token >> _SIEVE_SHIFT] += 1
-        if listener not in known:
-            self._of_keys[token] = (*known, listener)
+        if listener not in listeners:
+            self._of_keys[token] = (*listeners, listener)
         self.has_listeners = True
 
     def leave(self, token: int, listener: KeyListener) -> None:
         """Undo ``listen``."""
-        known = self._of_keys.pop(token)
-        if len(known) > 1:
-            self._of_keys[token] = tuple([one for one in known if one != listener])
+        listeners = self._of_keys.pop(token)
+        if len(listeners) > 1:
+            self._of_keys[token] = tuple([other for other in listeners if other != listener])
         elif self._sieve[token >> _SIEVE_SHIFT] < _COUNT_MAX:
             self._sieve[token >> _SIEVE_SHIFT] -= 1
         self._note_listeners()
@@ -83,12 +85,15 @@ class ChangeFeed:
         self._note_listeners()
 
     def listen_to_ends(self, listener: EndListener | None) -> None:
-        """Report each record that expires or is evicted, before it ends. This costs each write a read."""
+        """Report each record before it expires or is evicted. This adds a read to each write."""
         self._of_ends = listener
         self._note_listeners()
 
     def track(self, bucket: bytes, changed: dict[bytes, bytes] | None) -> None:
-        """Note the name of each record that a bucket writes or removes under its digest. None ends that."""
+        """Collect in ``changed``, by digest, the names of the records that a bucket writes or removes.
+
+        Passing None stops the tracking.
+        """
         if changed is None:
             del self._tracked[bucket]
         else:
@@ -103,13 +108,13 @@ class ChangeFeed:
     # For the store.
 
     def track_removal(self, removed: Sequence[bytes]) -> None:
-        """Note the names of some records for ``track``, before the engine removes them."""
+        """Collect the names of some records for ``track``, before the engine removes them."""
         for entry in self._engine.entries(b"".join(removed)) if self._tracked and removed else ():
             if entry.name and (bucket := entry.name[1 : 1 + entry.name[0]]) in self._tracked:
                 self._tracked[bucket][entry.digest] = entry.name
 
     def prepare(self, batch: columns.Batch | None, removed: Sequence[bytes] = ()) -> None:
-        """Read the records that a write will end. ``tell`` follows if the engine takes the write."""
+        """Read the records that a write will end or remove. Call ``tell`` if the engine accepts the write."""
         self._ends, self._removed = [], []
         self.track_removal(removed)
         for digest in removed:
@@ -121,25 +126,28 @@ class ChangeFeed:
                 self._read(digest, written[digest])
 
     def _expiring(self, digests: list[bytes]) -> list[bytes]:
-        """Filter some digests for the records that may have an expiry."""
+        """Return those digests whose stored records may have an expiry."""
         try:
-            return [one for one in digests if versions.next_expiry(self._engine.get(one) or b"", -1) >= 0]
+            return [
+                digest for digest in digests if versions.next_expiry(self._engine.get(digest) or b"", -1) >= 0
+            ]
         except CorruptRecord:
             return digests
 
-    def _read(self, digest: bytes, following: bytes) -> None:
+    def _read(self, digest: bytes, new_set: bytes) -> None:
+        """Prepare the notifications for a live record that ``new_set`` replaces; ``b""`` for a removal."""
         for entry in self._engine.entries(digest):
             if not entry.value or versions.is_dead(entry.value):
                 continue
-            if self._of_ends is not None and (end := self._of_ends(entry, following)) is not None:
+            if self._of_ends is not None and (end := self._of_ends(entry, new_set)) is not None:
                 self._ends.append(end)
-            # An element without an expiry is only removed when its key has hidden it.
+            # Do not report an element without an expiry. It is only removed once its key has hidden it.
             is_key = key_bytes(entry.name) == len(entry.name)
-            if not following and (is_key or versions.next_expiry(entry.value, -1) >= 0):
+            if not new_set and (is_key or versions.next_expiry(entry.value, -1) >= 0):
                 self._removed.append((digest, entry.name, b""))
 
     def tell(self, batch: columns.Batch | None) -> None:
-        """Call the listeners of a write that the engine has taken."""
+        """Notify the listeners of a write that the engine has accepted."""
         by_bucket: dict[bytes, list[Item]] = {}
         for digest, name, stored in self._removed:
             self._tell_key(digest, name, stored)
@@ -160,7 +168,7 @@ class ChangeFeed:
             end()
 
     def tell_expired(self, digest: bytes) -> None:
-        """Report a record that has expired, but stays in the store as it is."""
+        """Report a record that has expired, but stays in the store unchanged."""
         self.prepare(None, [digest])
         self.tell(None)
 
@@ -170,23 +178,23 @@ class ChangeFeed:
 
 
 def _written(batch: columns.Batch, first: int, stop: int) -> list[Item]:
-    """The writes among some operations. A batch also has the reads that came with them."""
-    found = []
+    """Return the writes among a range of operations, which may also contain reads."""
+    writes = []
     for i in range(first, stop):
         if stored := batch.set(i):
-            found.append((batch.digest(i), batch.name(i), stored))
-    return found
+            writes.append((batch.digest(i), batch.name(i), stored))
+    return writes
 
 
 def _sifted(batch: columns.Batch, sieve: bytearray, tokens: dict[int, Any]) -> list[int]:
-    """The operations whose keys have a listener."""
-    digests, found = batch.digests, []
+    """Return the indices of the operations whose keys have a listener."""
+    digests, indices = batch.digests, []
     for i in range(batch.count):
         low, high = digests[16 * i + 6], digests[16 * i + 7]
         if sieve[high << 8 | low]:
             token = 0
-            for at in range(16 * i + 7, 16 * i - 1, -1):
-                token = token << 8 | digests[at]
+            for offset in range(16 * i + 7, 16 * i - 1, -1):
+                token = token << 8 | digests[offset]
             if token in tokens:
-                found.append(i)
-    return found
+                indices.append(i)
+    return indices

@@ -1,9 +1,9 @@
-"""The limit on a node's memory, and the writes that it refuses. ``api/memory.py`` measures.
+"""The memory limit of a node, and the writes that it rejects. ``api/memory.py`` measures the usage.
 
-A *full* node refuses the commands of clients that add data, and is degraded (``health.py``). As a replica it
-takes a tenth more. So replicas of one size refuse before any of them misses a write, and they can still
-compare their data and forget deletes. Beyond that tenth the node is *overfull*, and takes only those version
-sets that add nothing.
+A *full* node is above its limit. It rejects client commands that add data, and is degraded (``health.py``).
+As a replica it still accepts writes up to 10% above the limit. So replicas of equal size all reject client
+writes before any of them misses a replicated write, and they can still run anti-entropy and purge tombstones.
+Beyond those 10% the node is *overfull*, and accepts only version sets that add no data.
 
 This module is compiled (``memory.pxd``).
 """
@@ -19,24 +19,25 @@ from sadik.node.data.items import key_bytes
 from sadik.storage.engine import DIGEST_BYTES, Engine
 
 FULL: Final = "the memory is full"
-"""The beginning of the error text, by which a node's status shows a full memory."""
+"""The prefix of the error message, by which a node's status shows that its memory is full."""
 OVERFULL_SHARE: Final = 1.1
 _RESUME_SHARE: Final = 0.99
-"""A full node takes writes again below this part of its limit. Each change moves the coordination of keys."""
+"""A full node resumes below this fraction of its limit. Each flip would move its keys' coordination."""
 _READ_BYTES: Final = 1 << 20
 DELETED_IDS: Final = bytes((typed.STREAM,)), bytes((typed.STREAM,)) + bytes(16) + b"d"
-"""The stored names of a stream's last id and greatest deleted id. Removing an entry writes them."""
+"""The element names of a stream's last ID and greatest deleted ID, which removing an entry writes."""
 
 
 class MemoryLimit:
     """The state of a node's memory, as of the last measurement.
 
     Attributes:
-        bytes_max: The limit of all processes of the node together; 0 if there is none.
-        reserved_bytes: The part of ``used_bytes`` that is kept free for the order of a large collection.
-        unallocated_bytes: That part, and the room for this process's index to grow.
-        full_terms: This node's terms of exact partitions whose majority needs a full follower. They refuse
-            like a full node, because an entry that no majority takes would stop their reads, too.
+        bytes_max: The limit for all processes of the node together; 0 if there is none.
+        reserved_bytes: The part of ``used_bytes`` that is kept free for ordering a large collection.
+        unallocated_bytes: That part, plus the memory set aside for this process's index to grow.
+        full_terms: The terms that this node leads in strongly consistent partitions whose majority depends on
+            a full follower. They reject writes like a full node, because an entry that no majority accepts
+            would block their reads, too.
     """
 
     def __init__(self) -> None:
@@ -60,9 +61,9 @@ class MemoryLimit:
 
     def refuse_growth(self, batch: columns.Batch) -> None:
         """Raise ``MemoryFull`` if a batch adds data here. Puts with a context check the limit themselves."""
-        for kind, place in zip(batch.kinds[: batch.count], batch.places, strict=False):
+        for kind, coordination in zip(batch.kinds[: batch.count], batch.places, strict=False):
             if (
-                place == columns.HERE
+                coordination == columns.HERE
                 and kind & columns.WRITES
                 and kind not in (columns.DELETE, columns.CONTEXT_PUT)
             ):
@@ -70,39 +71,41 @@ class MemoryLimit:
 
 
 def adds_data(name: bytes, before: bytes, after: bytes) -> bool:
-    """Whether a version set has a value where there was none, or longer values. A new expiry adds nothing."""
+    """Return True if ``after`` has a value where ``before`` had none, or longer ones. A TTL adds nothing."""
     if versions.is_dead(after) or _is_deleted_id(name):
         return False
     return not before or versions.is_dead(before) or _value_bytes(after) > _value_bytes(before)
 
 
 def _is_deleted_id(name: bytes) -> bool:
-    """Whether a record is one that a stream gets when an entry is removed."""
+    """Return True for the bookkeeping records that a stream writes when an entry is removed."""
     return name[key_bytes(name) :] in DELETED_IDS
 
 
 def _value_bytes(stored: bytes) -> int:
     """The bytes of user data in a version set, without totals of counters and heads of collections."""
-    return sum([len(one.payload) + len(one.metadata) for one in versions.decode(stored)[1] if not one.kind])
+    return sum(
+        [len(value.payload) + len(value.metadata) for value in versions.decode(stored)[1] if not value.kind]
+    )
 
 
 def growing(engine: Engine, batch: columns.Batch) -> list[int]:
-    """The places of those version sets of another node that would take more memory here.
+    """Return the indices of the incoming version sets whose merge would take more memory on this node.
 
-    A delete never counts. No node can forget it, and so get room, before all replicas have it.
+    A delete never counts. No node can purge its tombstone, and so free memory, before all replicas have it.
     """
-    found, first, digests = [], 0, bytes(batch.digests)
+    indices, first, digests = [], 0, bytes(batch.digests)
     while first < batch.count:
         stored = engine.read_batch(batch.count - first, digests[DIGEST_BYTES * first :], _READ_BYTES)
         offsets = memoryview(stored.offsets).cast("q")
-        for at in range(stored.taken):
-            before = bytes(stored.data[offsets[at] : offsets[at + 1]])
-            name, new = batch.name(first + at), batch.payload(first + at)
+        for offset in range(stored.taken):
+            before = bytes(stored.data[offsets[offset] : offsets[offset + 1]])
+            name, new = batch.name(first + offset), batch.payload(first + offset)
             try:
                 if adds_data(name, before, versions.merge(before, new)):
-                    found.append(first + at)
+                    indices.append(first + offset)
             except (CorruptRecord, WrongFormat, LimitReached):
-                # The merge refuses this set, and gives the reason.
+                # The merge itself will reject this version set, with the proper status.
                 continue
         first += stored.taken
-    return found
+    return indices

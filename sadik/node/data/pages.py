@@ -1,4 +1,4 @@
-"""Pages of records in packed columns, as moves, refills, conversions and restores carry them."""
+"""Pages of records in packed columns, as transferred by rebalancing, refills, conversions and restores."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ from sadik.node.data.items import Item
 from sadik.storage.engine import ABSENT, DIGEST_BYTES, Engine, PackedScan
 
 _SPACES_PER_KEY: Final = 16
-"""Skipping this many spaces takes as long as reading one key."""
+"""Skipping this many spaces in a scan costs as much as reading one key."""
 
 
 def read_page(
     engine: Engine, ranges: Iterable[tuple[bytes, bytes]], keys: int, size: int, without: Collection[int]
 ) -> PackedScan:
-    """Read the first records of some ascending ranges. ``last`` is empty if the page has all of them.
+    """Read the first records of ascending digest ranges. The result's ``last`` is empty if none remain.
 
     Args:
-        keys: The most records. Each call of the engine counts as a record, too.
-        size: The page ends with the record that brings names and values to this many bytes.
+        ranges: (exclusive start, inclusive end) pairs of digests.
+        keys: The maximum number of records. Each call of the engine also counts as one.
+        size: The page ends with the record that brings its names and values to this many bytes.
+        without: The spaces to skip.
     """
     scans: list[PackedScan] = []
     for last, end in ranges:
@@ -44,14 +46,14 @@ def read_page(
 
 def _joined(scans: Sequence[PackedScan], last: bytes) -> PackedScan:
     return PackedScan(
-        sum([one.taken for one in scans]),
-        b"".join([one.digests for one in scans]),
-        b"".join([one.name_lengths for one in scans]),
-        b"".join([one.value_lengths for one in scans]),
-        b"".join([one.names for one in scans]),
-        b"".join([one.values for one in scans]),
+        sum([scan.taken for scan in scans]),
+        b"".join([scan.digests for scan in scans]),
+        b"".join([scan.name_lengths for scan in scans]),
+        b"".join([scan.value_lengths for scan in scans]),
+        b"".join([scan.names for scan in scans]),
+        b"".join([scan.values for scan in scans]),
         last,
-        sum([one.unreadable for one in scans]),
+        sum([scan.unreadable for scan in scans]),
     )
 
 
@@ -66,14 +68,14 @@ def bounds(lengths: bytes | bytearray) -> Iterator[tuple[int, int]]:
 
 def offsets(lengths: bytes | bytearray) -> NDArray[np.int64]:
     """The start of each item in a packed column, and the end of the last one."""
-    found = np.zeros(len(lengths) // 4 + 1, np.int64)
-    np.cumsum(np.frombuffer(lengths, np.uint32), out=found[1:])
-    return found
+    starts = np.zeros(len(lengths) // 4 + 1, np.int64)
+    np.cumsum(np.frombuffer(lengths, np.uint32), out=starts[1:])
+    return starts
 
 
 def split_digests(digests: bytes | bytearray) -> list[bytes]:
     packed = bytes(digests)
-    return [packed[at : at + DIGEST_BYTES] for at in range(0, len(packed), DIGEST_BYTES)]
+    return [packed[offset : offset + DIGEST_BYTES] for offset in range(0, len(packed), DIGEST_BYTES)]
 
 
 def items_of(page: PackedScan) -> list[Item]:
@@ -84,7 +86,7 @@ def items_of(page: PackedScan) -> list[Item]:
 
 def page_of(items: Sequence[Item], last: bytes = b"") -> PackedScan:
     digests, names, values = zip(*items, strict=True) if items else ((), (), ())
-    name_lengths, value_lengths = (array("I", map(len, one)).tobytes() for one in (names, values))
+    name_lengths, value_lengths = (array("I", map(len, column)).tobytes() for column in (names, values))
     return PackedScan(
         len(items), b"".join(digests), name_lengths, value_lengths, b"".join(names), b"".join(values), last
     )
@@ -96,7 +98,7 @@ def fingerprints_of(page: PackedScan) -> bytearray:
 
 
 def placed_in(bucket: Bucket, page: PackedScan) -> PackedScan:
-    """A page with the digests that its names have in a bucket."""
+    """Return a page with its digests recomputed by the key placement of ``bucket``."""
     starts, digests = offsets(page.name_lengths), bytearray(DIGEST_BYTES * page.taken)
     names = page.taken, page.names, starts.tobytes(), np.diff(starts).tobytes(), digests
     digest.name_digests(*names, bucket.hasher)
@@ -105,9 +107,13 @@ def placed_in(bucket: Bucket, page: PackedScan) -> PackedScan:
 
 
 def as_replacements(batch: columns.Batch, space: int, stamp_limit: int) -> int:
-    """Make decoded version sets into writes that replace the stored sets; returns their greatest stamp.
+    """Turn decoded version sets into writes that overwrite the stored ones instead of merging with them.
 
-    A set that is invalid, or beyond the limit, gets another status than ``replica.MERGED``.
+    A version set that is invalid, or has a timestamp beyond the limit, gets a status other than
+    ``replica.MERGED``.
+
+    Returns:
+        The greatest timestamp in the batch.
     """
     count = batch.count
     batch.set_bucket(0, count, space, 0)
@@ -120,7 +126,11 @@ def as_replacements(batch: columns.Batch, space: int, stamp_limit: int) -> int:
 def shares(
     view: View, replicas: NDArray[np.uint16], count: int, digests: bytes | bytearray
 ) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
-    """Each node that holds some of these digests, with their numbers. ``replicas`` has a row a partition."""
+    """Yield each replica of some digests, with the indices of those that it holds.
+
+    Args:
+        replicas: The node numbers of the replicas, with one row per partition.
+    """
     holds = np.zeros((len(view.nodes), count), np.bool_)
     holds[replicas[view.partitions_of(count, digests)].T, np.arange(count)] = True
     for number in np.flatnonzero(holds.any(axis=1)).tolist():

@@ -38,9 +38,9 @@ cdef class Record:
     cdef bint _has_total, _was_readable
 
     cdef _whole_view(self)
-    @cython.locals(bottom=uint64_t, is_shown=bint)
+    @cython.locals(bottom=uint64_t, is_visible=bint)
     cdef _look(self)
-    @cython.locals(text=cython.p_char)
+    @cython.locals(encoded=cython.p_char)
     cdef bytes _string_payload(self)
     cdef _shown(self)
     cdef bint _exists(self) except -1
@@ -51,15 +51,20 @@ cdef class Record:
     cpdef forget_expiry(self)
     cdef bint _may_lapse(self) except -1
     cpdef rewrite(self, payload, expires_if_new_ms)
-    @cython.locals(text=cython.p_char)
+    @cython.locals(encoded=cython.p_char)
     cdef bytes _metadata(self)
     cpdef expire(self, expires_at_ms)
     cpdef delete(self, covers=*)
     @cython.locals(stamp=uint64_t, known=uint64_t, current=bytes)
-    cdef _write_head(self, int kind, uint64_t created, expires_at_ms, uint64_t floor=*, bint may_lapse=*)
+    cdef _write_head(
+        self, int kind, uint64_t created, expires_at_ms, uint64_t clear_timestamp=*, bint may_lapse=*
+    )
     cdef uint64_t _ttl_timestamp(self, uint64_t known) except? 0
     cpdef restore(self, bytes earlier)
-    @cython.locals(floor=uint64_t, stored=uint64_t, covered=uint64_t, stamp=uint64_t, may_repeat=bint, gone_at_ms=int64_t, current=bytes)
+    @cython.locals(
+        hidden_through=uint64_t, newest=uint64_t, covered=uint64_t, stamp=uint64_t, may_repeat=bint,
+        gone_at_ms=int64_t, current=bytes
+    )
     cdef _write(self, covers, int flags, payload, expires_at_ms, metadata, bint is_backdated=*)
     cdef uint64_t _stamp_above(self, uint64_t stored, uint64_t known=*) except? 0
     cdef _set_stored(self, bytes written, bint ends_key)

@@ -1,6 +1,17 @@
-"""One key or element as a command sees it: its version set, the view of that set, and the ways to change it.
+"""``Record``: one key or element as a command handler sees it, with the methods that read and change it.
 
-A change is visible to the next command at once. Its transaction stores it later (``transaction.py``).
+A record wraps an encoded version set. A change is visible to the next command at once, and its transaction
+stores it later (``features/transactions/transaction.py``). The terms come from
+``kernels/reference/typed.py``:
+
+- A *view* is the visible state of a version set at a given time.
+- A *head* is a special value that holds a key's kind, creation time, expiry and clear timestamp.
+- ``bottom`` is the timestamp at or below which a key's totals and elements are hidden, after a flush, delete,
+  overwrite or expiry.
+- A counter is an optional base value plus *totals*, each the running sum of one actor's *series* of
+  increments.
+- To *backdate* a write is to give it a timestamp just above what it read, so that a concurrent blind write
+  wins (``stamps.py``).
 
 This module is compiled (``records.pxd``). Over 600 lines, because a compiled class cannot be split.
 """
@@ -19,14 +30,17 @@ from sadik.node.data import amounts, field_heads, pruning
 
 _HIDDEN: Final = (1 << 64) - 1
 _HOUR: Final = 3_600_000 << 16
-"""An hour in timestamps. It is far less than the least horizon, after which replaced values are forgotten."""
+"""An hour in timestamps. It is far less than the shortest horizon, after which tombstones are purged."""
 SERIES_MAX: Final = 1024
-"""The most totals of one counter. Each run of a node that coordinates increments adds one."""
+"""The maximum number of totals in a counter. Each restart of a node that coordinates increments adds one."""
 _FEW_TOTALS_BYTES: Final = 1024
 """A version set of this size cannot have too many totals or entries."""
 EXACT_ACTOR: Final = 1
-"""The actor of all exact buckets. Their owners follow each other, so no two writes are concurrent."""
-# The compiled module keeps these numbers where no lookup is needed.
+"""The actor ID in all strongly consistent buckets.
+
+Their leaders succeed each other, so no two writes are concurrent.
+"""
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _TOMBSTONE: Final = versions.TOMBSTONE
 _KIND_HEAD: Final = typed.HEAD
 _HASH: Final = typed.HASH
@@ -34,10 +48,11 @@ _UNIT: Final = amounts.UNIT
 
 
 class DotSource:
-    """The base class of all sources of new dots: an actor, and timestamps that only rise.
+    """The base class of everything that issues dots: an actor ID, and strictly increasing timestamps.
 
     Attributes:
-        horizon: Entries without values may be forgotten below this stamp: nobody holds what they cover.
+        horizon: Vector clock entries without values may be pruned below this timestamp, because no replica
+            still holds a value that they cover.
     """
 
     def __init__(self, actor: int, horizon: int) -> None:
@@ -45,7 +60,7 @@ class DotSource:
         self.horizon = horizon
 
     def stamp_above(self, stamp: int) -> int:
-        """A timestamp greater than ``stamp`` and than every timestamp given before.
+        """Return a timestamp greater than ``stamp``, and than every timestamp issued before.
 
         Raises:
             ClockError: It would lie further ahead of the wall clock than allowed.
@@ -53,16 +68,16 @@ class DotSource:
         raise NotImplementedError
 
     def expire_fields(self, digest: bytes, collection: kernel.CollectionIndex, now_ms: int) -> None:
-        """Take the expired fields out of the hash of the key ``digest``, before a command looks at it."""
+        """Remove the expired fields from the index of the hash ``digest``, before a command reads it."""
         collection.expire(now_ms)
 
     def is_unchanged(self, record: Record) -> bool:
-        """Return True if a foreign record that this source has adopted would begin with the same set now."""
+        """Return True if a foreign record adopted by this source would load the same version set now."""
         return False
 
 
 def draw_actor(entropy: Entropy) -> int:
-    """The id of a new actor."""
+    """Return a random actor ID that is not one of the ephemeral IDs, which mark expiring values."""
     actor = random_uint64(entropy)
     while actor == versions.ephemeral(actor):
         actor = random_uint64(entropy)
@@ -70,28 +85,33 @@ def draw_actor(entropy: Entropy) -> int:
 
 
 class RecordOwner(DotSource):
-    """The owner of some records. It knows the elements of their collections, and hears of each change."""
+    """The store or transaction that some records belong to (``Record.journal``).
+
+    It knows the elements of their collections, chooses the timestamps of their writes, and is notified of
+    each change.
+    """
 
     def has_elements(self, record: Record) -> bool:
         """Return True if the collection of the key ``record`` has a live element."""
         raise NotImplementedError
 
     def has_hidden(self, record: Record, kind: int) -> bool:
-        """Return True if the key ``record`` has elements of this kind, which its own kind hides."""
+        """Return True if the key ``record`` has elements of this kind, which its current kind hides."""
         return False
 
     def stamp_of_write(self, record: Record, known: int, fresh: int, deletes: bool, may_repeat: bool) -> int:
-        """The stamp that ranks a new value or tombstone among concurrent writes.
+        """Return the timestamp that ranks a new value or tombstone among concurrent writes.
 
         Args:
-            known: The greatest stamp that the write must replace.
-            fresh: A new stamp of the clock, which is the greatest possible result.
-            may_repeat: The result may be ``known``, because that is the stamp of a change that is not stored.
+            known: The greatest timestamp that the write must supersede.
+            fresh: A new timestamp from the clock, which is the greatest possible result.
+            may_repeat: The result may equal ``known``, because that belongs to a change that is not stored
+                yet.
         """
         return fresh
 
     def fenced(self, record: Record, known: int, stamp: int, fresh: int) -> int:
-        """Raise a backdated stamp above the failed updates of earlier coordinators, at most to ``fresh``."""
+        """Raise a backdated timestamp above earlier coordinators' failed updates, at most to ``fresh``."""
         return stamp
 
     def series_earliest(self, record: Record, fresh: int) -> int:
@@ -103,10 +123,10 @@ class RecordOwner(DotSource):
         return 0
 
     def before_change(self, record: Record, ends_key: bool) -> None:
-        """Called before a record changes. ``ends_key`` says that the change ends the key's elements."""
+        """Called before a record changes. ``ends_key`` is True if the change hides the key's elements."""
 
     def resolved(self, record: Record) -> bytes | None:
-        """The value that the bucket's resolver makes of a key's siblings; None stands for the newest."""
+        """Return the result of the bucket's resolver for a key's siblings, or None to use the newest."""
         return None
 
 
@@ -114,20 +134,23 @@ class Record:
     """The version set of one key, or of one element of a collection.
 
     Attributes:
-        bucket, key, name, digest: The address, its name and its digest (``kernels.digest``).
+        bucket, key, name, digest: The bucket's name, the key, the record's encoded name, and its digest
+            (``kernels.digest``).
         element_kind: The kind of an element (``typed``); 0 for a key.
-        owner: The record of an element's key: it says what is hidden.
-        stored: The encoded version set with all changes; ``b""`` when nothing is known.
+        owner: For an element, the record of its key, which determines whether it is hidden. None for a key.
+        stored: The encoded version set, including uncommitted changes; ``b""`` if there is none.
         first: The version set before the transaction's first change.
         base: The version set that the engine holds, as far as that could be read.
-        now_ms: The time at which the record's values are seen to expire.
-        journal: None for a record that stands alone. Its collection counts as empty.
-        collection: The journal's notes on the elements of a key.
-        seen_kind, bottom: These fields of the view that was made last.
-        changed: ``stored`` is to be written.
-        is_current: The transaction need not ask other replicas for the record.
-        is_foreign: This node is no replica of the record.
-        readable: False when the stored bytes could not be read: every view of the value raises
+        floor: The bucket's flush timestamp.
+        now_ms: The wall clock time against which expiries are checked.
+        journal: The transaction or store that the record belongs to. Without one, its collection counts as
+            empty.
+        collection: The journal's state for the elements of a key.
+        seen_kind, bottom: The collection kind and clear timestamp, as of the latest ``_look``.
+        changed: ``stored`` has changes that must be written.
+        is_current: The transaction need not validate the record against other replicas.
+        is_foreign: This node is not a replica of the record.
+        readable: False if the stored bytes could not be read. Every access to the value then raises
             ``CorruptRecord``.
     """
 
@@ -164,7 +187,7 @@ class Record:
         self._is_seen = self._has_total = False
         self._seen_above = self.seen_kind = self.bottom = 0
         self._expires_at_ms = -1
-        # The offsets of the shown value in ``stored`` (``typed.glance``).
+        # The offsets of the visible value in ``stored`` (``typed.glance``).
         self._metadata_at = self._payload_at = self._value_stop = 0
 
     @property
@@ -188,14 +211,14 @@ class Record:
         return self._view
 
     def _look(self) -> None:
-        """Read the kind, the expiry and the offsets of the value from ``stored``, without building a view."""
+        """Cache the kind, expiry and value offsets of ``stored``. This is cheaper than building a view."""
         if self.owner is None:
             bottom = self.floor
         else:
             self.owner._look()
             # Elements of another kind than the key's are hidden.
-            is_shown = self.owner.seen_kind == self.element_kind
-            bottom = max(self.floor, self.owner.bottom) if is_shown else _HIDDEN
+            is_visible = self.owner.seen_kind == self.element_kind
+            bottom = max(self.floor, self.owner.bottom) if is_visible else _HIDDEN
         if not self._is_seen or self._seen_above != bottom:
             self._require_readable()
             (
@@ -213,12 +236,12 @@ class Record:
     def _string_payload(self) -> bytes | None:
         """The payload of the string that ``_look`` has found, or the resolver's result for siblings."""
         if self._payload is None and self._value_stop:
-            text = self.stored
+            encoded = self.stored
             # Bytes 4 and 5 of a version set count its values.
-            if (text[4] != 1 or text[5]) and self.owner is None and self.journal is not None:
+            if (encoded[4] != 1 or encoded[5]) and self.owner is None and self.journal is not None:
                 self._payload = self.journal.resolved(self)
             if self._payload is None:
-                self._payload = text[self._payload_at : self._value_stop]
+                self._payload = encoded[self._payload_at : self._value_stop]
         return self._payload
 
     @property
@@ -229,9 +252,9 @@ class Record:
 
     @property
     def value(self) -> versions.Value | None:
-        """The newest live value, which Redis commands show, or None.
+        """The newest live value, which Redis commands return, or None.
 
-        Its payload is the sum of a counter, or what the bucket's resolver makes of siblings.
+        For a counter, its payload is the sum. For siblings, it is the result of the bucket's resolver.
 
         Raises:
             CorruptRecord: The stored bytes cannot be read.
@@ -264,7 +287,7 @@ class Record:
 
     @property
     def whole_sum(self) -> int | None:
-        """The value of a missing key (0), or of a counter that has only whole increments; else None."""
+        """The integer value of a missing key (0), or of a counter without a base value; otherwise None."""
         self._look()
         if self.seen_kind or self._value_stop:
             return None
@@ -315,12 +338,12 @@ class Record:
         metadata: bytes = b"",
         covers: versions.Entries | None = None,
     ) -> None:
-        """Write a value that replaces those in the context ``covers``; by default all known values.
+        """Write a value that supersedes those in the causal context ``covers``, or by default all values.
 
-        An unreadable record may be replaced blindly: nothing that could still be read is lost by it.
+        An unreadable record may be overwritten blindly, because that loses nothing that could still be read.
 
         Raises:
-            ClockError, LimitReached: Refused; the record is as before.
+            ClockError, LimitReached: The write was rejected, and the record is unchanged.
         """
         self._write(covers, 0, payload, expires_at_ms, metadata)
 
@@ -334,11 +357,11 @@ class Record:
 
     def _metadata(self) -> bytes:
         """The metadata of the string that ``_look`` has found."""
-        text = self.stored
-        return text[self._metadata_at : self._payload_at]
+        encoded = self.stored
+        return encoded[self._metadata_at : self._payload_at]
 
     def add(self, units: int) -> None:
-        """Add to a counter (``amounts``). Concurrent increments all count. Raises as ``open``."""
+        """Add to a counter (``amounts.py``). Concurrent increments all count. Raises as ``open``."""
         self._look()
         if self.seen_kind:
             if self._exists():
@@ -346,10 +369,10 @@ class Record:
             # The head of an emptied collection would hide the counter.
             self._write(None, _TOMBSTONE, b"", -1, b"")
         elif self._value_stop and not self._has_total:
-            # Totals add to the newest sibling, so another value must first replace the siblings.
-            shown = self._string_payload()
-            if shown != self.stored[self._payload_at : self._value_stop]:
-                self._write(None, 0, shown or b"", self._expires_at_ms, self._metadata())
+            # Totals are added to the newest sibling. If the resolver chose another value, write that first.
+            resolved = self._string_payload()
+            if resolved != self.stored[self._payload_at : self._value_stop]:
+                self._write(None, 0, resolved or b"", self._expires_at_ms, self._metadata())
         self._look()
         stamp = self._stamp_above(max(versions.stamp_max(self.stored), self.bottom))
         earliest = dot_earliest = 0
@@ -369,10 +392,10 @@ class Record:
             key.extend_end(stamp)
 
     def extend_end(self, stamp: int) -> None:
-        """Make sure that a key's expiry ends a write with this stamp. Raises as ``put``.
+        """Make sure that the key's expiry also applies to a write with this timestamp. Raises as ``put``.
 
-        A fast clock may stamp a write after the expiry. The head is then written again, because the expiry
-        ends all that is stamped before its head.
+        A fast clock may give a write a timestamp after the expiry time. The head is then rewritten, because
+        an expiry also hides everything with a lower timestamp than its head.
         """
         expires_at_ms, current = self.expires_at_ms, self.stored
         if 0 <= expires_at_ms <= stamp >> STAMP_LOGIC_BITS:
@@ -392,15 +415,15 @@ class Record:
             return
         if self._exists():
             raise WrongType
-        # The key may have been created as two kinds at once. The elements that have lost must not show again.
+        # The key may have been created as two kinds concurrently. The losing elements must not reappear.
         ends_all = self.seen_kind and self.journal is not None and self.journal.has_hidden(self, kind)
         self._write_head(kind, 0, expires_at_ms, self._stamp_above(self.bottom) if ends_all else 0)
 
-    def end_elements(self, floor: int) -> None:
-        """End all elements of a collection whose timestamps are not above a floor. Raises as ``put``."""
+    def end_elements(self, cleared_through: int) -> None:
+        """Hide all elements of a collection with timestamps up to ``cleared_through``. Raises as ``put``."""
         self._look()
-        if floor > self.bottom:
-            self._write_head(self.seen_kind, 0, self._expires_at_ms, floor)
+        if cleared_through > self.bottom:
+            self._write_head(self.seen_kind, 0, self._expires_at_ms, cleared_through)
 
     def forget_expiry(self) -> None:
         """Remove the expiry of a collection that has become empty, so that new elements do not inherit it."""
@@ -413,26 +436,26 @@ class Record:
             self.expect_lapse()
 
     def _may_lapse(self) -> bool:
-        """Whether the key is a hash whose fields may all expire."""
+        """Return True if the key is a hash whose fields may all expire, so that it *lapses* by itself."""
         if self.seen_kind != _HASH or not self._exists() or self.collection is None:
             return False
         return bool(self.collection.may_lapse())
 
     def expect_lapse(self) -> None:
-        """Note in the head of a hash that all fields may expire before the key does. Raises as ``put``.
+        """Flag in a hash's head that all its fields may expire before the key does. Raises as ``put``.
 
-        The next field would then begin a hash without the old expiry. Only for such a head does ``open``
-        look for a live field.
+        The next field would then start a new hash, which must not inherit the old expiry. ``open`` checks for
+        a live field only if the head has this flag.
         """
         self._look()
         if self._expires_at_ms != -1 and not typed.may_lapse(self.stored):
             self._write_head(_HASH, typed.created(self.stored, _HASH), self._expires_at_ms, 0, True)
 
     def expire_field(self, expires_at_ms: int, proven: int) -> None:
-        """Give a live field another expiry, -1 for none. Raises as ``put``.
+        """Set the expiry of a live hash field, or remove it with -1. Raises as ``put``.
 
         Args:
-            proven: ``Store.proven_for``.
+            proven: The timestamp below which the record's tombstones may be purged (``Store.proven_for``).
         """
         view, dot_source = self._whole_view(), self.dot_source
         stamp = self._ttl_timestamp(max(versions.stamp_max(self.stored), self.bottom))
@@ -445,9 +468,9 @@ class Record:
             self.owner.extend_end(stamp)
 
     def expire(self, expires_at_ms: int) -> None:
-        """Give a key that exists another expiry, -1 for none. Raises as ``put``.
+        """Set the expiry of an existing key, or remove it with -1. Raises as ``put``.
 
-        A string is written again, with a timestamp just above its old one, but at most an hour old. So a
+        A string is rewritten with a timestamp just above its old one, but at most an hour in the past. So a
         concurrent write at another node wins, and no client's new value is lost.
         """
         self._look()
@@ -458,47 +481,53 @@ class Record:
             self._write(None, 0, payload, expires_at_ms, self._metadata(), True)
 
     def _write_head(
-        self, kind: int, created: int, expires_at_ms: int, floor: int = 0, may_lapse: bool = False
+        self, kind: int, created: int, expires_at_ms: int, clear_timestamp: int = 0, may_lapse: bool = False
     ) -> None:
-        """Write a new head, which holds the key's kind, floor and expiry, and replaces all dead values.
+        """Write a new head with the key's kind, clear timestamp and expiry. It replaces all dead values.
 
         Args:
-            floor: Elements that are not above it end.
+            created: The creation timestamp of the collection; 0 if this head creates it.
+            clear_timestamp: Elements at or below this timestamp are hidden.
             may_lapse: See ``expect_lapse``.
         """
         self._look()
         current = self.stored
-        floor = max(floor, self.bottom)
-        # The stamp right above a delete is that of ``pruning.reopen``.
-        known = max(versions.stamp_max(current), floor) + 1
+        clear_timestamp = max(clear_timestamp, self.bottom)
+        # Skip the timestamp right above a delete, which ``features/collections/pruning.reopen`` uses.
+        known = max(versions.stamp_max(current), clear_timestamp) + 1
         stamp = self._stamp_above(known) if kind else self._ttl_timestamp(known)
         actor = self.dot_source.actor
         metadata = b"\1" if may_lapse else b""
         if not (self._value_stop or self._has_total):
-            payload = typed.head_payload(floor, created or stamp, kind)
+            payload = typed.head_payload(clear_timestamp, created or stamp, kind)
             head = versions.replace(current, actor, stamp, 0, _KIND_HEAD, expires_at_ms, metadata, payload)
             self._set_stored(head, False)
             return
         view = self._whole_view()
         entries, values = versions.decode(current)
-        kept = [one for one in values if one.kind == typed.TOTAL and amounts.series_start(one) > view.bottom]
-        starts = [amounts.series_start(one) for one in kept]
-        seen = dict(entries) | {actor: stamp}
+        kept = [
+            value
+            for value in values
+            if value.kind == typed.TOTAL and amounts.series_start(value) > view.bottom
+        ]
+        starts = [amounts.series_start(total) for total in kept]
+        clock = dict(entries) | {actor: stamp}
         if view.value is not None:
-            start = pruning.base_without_expiry(view.value)
-            seen.setdefault(start.actor, start.stamp)
-            kept.append(start)
-            starts.append(start.stamp)
-        # A counter was created with the oldest of its parts.
-        payload = typed.head_payload(floor, (created or stamp) if kind else min(starts), kind)
+            base_value = pruning.base_without_expiry(view.value)
+            clock.setdefault(base_value.actor, base_value.stamp)
+            kept.append(base_value)
+            starts.append(base_value.stamp)
+        # The creation time of a counter is the start of its oldest total or base value.
+        payload = typed.head_payload(clear_timestamp, (created or stamp) if kind else min(starts), kind)
         kept.append(versions.Value(actor, stamp, 0, typed.HEAD, expires_at_ms, metadata, payload))
-        self._set_stored(versions.encode(_newest_entries(sorted(seen.items()), kept), sorted(kept)), False)
+        self._set_stored(versions.encode(_newest_entries(sorted(clock.items()), kept), sorted(kept)), False)
 
     def _ttl_timestamp(self, known: int) -> int:
         """Return the backdated timestamp for the head of a counter or field.
 
-        The next update ranks above the head, and must lose to a blind write that both have missed. The reach
-        is only that of a series, because the timestamp also decides between concurrent TTLs.
+        The next update ranks above the head, and must lose to a blind write that both have missed. The head
+        is backdated only as far as a series of increments, because its timestamp also decides between
+        concurrent TTLs.
         """
         fresh = self._stamp_above(known)
         earliest = 0 if self.journal is None else self.journal.series_earliest(self, fresh)
@@ -514,7 +543,7 @@ class Record:
         self.restore(None)
 
     def restore(self, earlier: bytes | None) -> None:
-        """Undo changes: go back to an earlier changed set, or with None to the state before all changes."""
+        """Roll back to an earlier changed version set, or with None to the state before all changes."""
         self.changed = earlier is not None
         self.stored = self.first if earlier is None else earlier
         self.readable = self.changed or self._was_readable
@@ -529,36 +558,43 @@ class Record:
         metadata: bytes,
         is_backdated: bool = False,
     ) -> None:
+        """Write a value or tombstone with a new dot.
+
+        Args:
+            covers: The causal context, whose values the write supersedes. None supersedes all values.
+            is_backdated: The write only changes the expiry, and is backdated by up to an hour (``expire``).
+        """
         current = self.stored if self.readable else b""
         if covers is not None and self.dot_source.actor == EXACT_ACTOR:
-            # There are no siblings. A delete with a context spares a value that its client has not seen.
+            # A strongly consistent bucket has no siblings, so a write replaces everything. But a delete with
+            # a context spares a value that its client has not seen.
             is_unseen = covers and versions.discard(current, covers) != versions.discard(b"", covers)
             if flags & _TOMBSTONE and is_unseen:
                 return
             covers = None
-        # Above the floor too: after a restart the wall clock may read less than at the last FLUSHDB, and what
-        # is written below it would be hidden at once.
-        floor = self.floor
+        # The timestamp must also exceed the flush timestamp. After a restart, the wall clock may be behind
+        # the last FLUSHDB, and a write below it would be hidden at once.
+        hidden_through = self.floor
         if self.owner is not None:
             self.owner._look()
-            floor = max(floor, self.owner.bottom)
-        stored = max(versions.stamp_max(current), floor) if current else floor
+            hidden_through = max(hidden_through, self.owner.bottom)
+        newest = max(versions.stamp_max(current), hidden_through) if current else hidden_through
         covered = max([seen for _, seen in covers]) if covers else 0
-        stamp = self._stamp_above(stored, covered)
+        stamp = self._stamp_above(newest, covered)
         actor = self.dot_source.actor
         gone_at_ms = self._all_gone_at(current, covers)
         if is_backdated:
-            early = max(stored + 1, stamp - min(stamp, _HOUR))
-            stamp = early if self.journal is None else self.journal.fenced(self, stored, early, stamp)
+            early = max(newest + 1, stamp - min(stamp, _HOUR))
+            stamp = early if self.journal is None else self.journal.fenced(self, newest, early, stamp)
         elif self.journal is not None:
-            may_repeat = self.changed and covers is None and stored > floor
+            may_repeat = self.changed and covers is None and newest > hidden_through
             stamp = self.journal.stamp_of_write(
-                self, max(stored, covered), stamp, flags == _TOMBSTONE, may_repeat
+                self, max(newest, covered), stamp, flags == _TOMBSTONE, may_repeat
             )
-            if stamp == stored:
+            if stamp == newest:
                 current = _before(current, stamp)
         if flags & _TOMBSTONE and gone_at_ms > 0:
-            # There is nothing to hide once all has expired.
+            # The tombstone may expire with the values that it replaces, since it then has nothing to hide.
             expires_at_ms = gone_at_ms
         if 0 <= gone_at_ms <= expires_at_ms:
             actor = versions.ephemeral(actor)
@@ -568,8 +604,8 @@ class Record:
             written = versions.event(
                 current, covers, actor, stamp, flags, 0, expires_at_ms, metadata, payload
             )
-        # Each run of a node is a new actor. A node alone may forget old actors at once. In a cluster their
-        # entries stay until the horizon, because other replicas may still have the replaced values.
+        # Each start of a node adds an actor. A single node may prune the entries of old actors at once. In a
+        # cluster they stay until the horizon, because other replicas may still have the replaced values.
         self._set_stored(
             versions.forget(written, self.dot_source.horizon) if current or covers else written,
             self.owner is None,
@@ -589,8 +625,8 @@ class Record:
         except ClockError:
             if stored < known or stored == _HIDDEN:
                 raise
-            # The key was written by a clock that was ahead. Continue from its stamp, unless this node's own
-            # clock is wrong.
+            # The key was written by a clock that was ahead. Continue from its timestamp, unless this node's
+            # own clock is wrong, in which case the next call raises.
             self.dot_source.stamp_above(0)
             return stored + 1
 
@@ -603,13 +639,13 @@ class Record:
         self._is_seen = False
 
     def _all_gone_at(self, current: bytes, covers: versions.Entries | None) -> int:
-        """The time at which all values that a write replaces have expired; -1 if never or unknown."""
+        """Return the time by which all values that a write replaces have expired; -1 if never or unknown."""
         if not self.readable:
             return -1
         if covers:
-            known = dict(versions.context(current))
+            clock = dict(versions.context(current))
             for actor, seen in covers:
-                if seen > known.get(actor, 0):
+                if seen > clock.get(actor, 0):
                     return -1
         return versions.all_gone_at(current) if current else 0
 
@@ -625,7 +661,7 @@ def require_values(record: Record) -> None:
 
 
 def _before(stored: bytes, stamp: int) -> bytes:
-    """A version set without its values, in which a write can take the greatest timestamp again."""
+    """Drop all values, and lower the clock below ``stamp``, so that a write can reuse that timestamp."""
     return versions.encode([(actor, min(seen, stamp - 1)) for actor, seen in versions.context(stored)], [])
 
 

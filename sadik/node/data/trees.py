@@ -1,13 +1,16 @@
-"""The Merkle trees of this node's data. A scan builds them, and every write updates them.
+"""The Merkle trees of the local replica, which anti-entropy compares (Dynamo 4.7).
 
-There is one forest for each N that some bucket has. Replicas must compare the same keys, and two nodes may
-share a partition for N=3 but not for N=2. One full scan builds the trees for all N.
+A full scan builds the trees, and every write updates them (``batch_store.py``). Each partition has one tree,
+and the trees of all partitions form a *forest*. There is one forest for each N that some bucket has. Replicas
+must compare the same keys, and two nodes may share a partition for N=3 but not for N=2. One scan builds all
+forests.
 
-The trees are in memory only. They are rebuilt in small steps after a start, a change of N, or an unreadable
-record. Meanwhile a write counts only if the scan has passed its key, because the scan counts the others.
+The trees exist only in memory. They are rebuilt in small steps after a start, a change of N, or an unreadable
+record. During the scan, a write updates a tree only if the scan has already passed its key, because the scan
+will count the other keys.
 
-Leaves are sums, so the keys of a flushed bucket are subtracted. A wrong leaf costs a comparison of its
-keys, which then corrects it (``correct``).
+A leaf is the sum of its records' fingerprints, so the keys of a flushed bucket can be subtracted. A wrong
+leaf only costs a comparison of its keys, which then corrects it (``correct``).
 
 This module is compiled (``trees.pxd``).
 """
@@ -35,27 +38,27 @@ from sadik.storage.engine import DIGEST_BYTES, Engine, Entry, by_space
 from sadik.storage.full_scan import FullScan
 
 TREE_BITS_MAX: Final = 20
-"""log2 of the leaves of all partitions together: one leaf a key at 1 M keys, 9 MB of memory.
+"""log2 of the leaves of all partitions together: one leaf per key at 1 M keys, and 9 MB of memory.
 
-With more keys a differing leaf names several of them, which a comparison then lists.
+With more keys, a differing leaf covers several of them, which a comparison then lists.
 """
 LEAF_BITS_MAX: Final = 10
 LEAF_BITS_MIN: Final = 5
 
 UNREADABLE_MAX: Final = 4096
-"""The most digests of unreadable records that are remembered. A later build finds the others."""
+"""The limit on remembered digests of unreadable records. A later rebuild finds the others."""
 
 _PAGE_KEYS: Final = 256
 _PAGE_BYTES: Final = 4 * 1024 * 1024
 
 
 def leaf_bits_for(partition_bits: int) -> int:
-    """log2 of the leaves of a partition: the same on every node, or trees could not be compared."""
+    """Return log2 of the leaves per partition. All nodes must agree on it, to compare their trees."""
     return max(LEAF_BITS_MIN, min(LEAF_BITS_MAX, TREE_BITS_MAX - partition_bits))
 
 
 def bucket_of(entry: Entry, buckets: Callable[[bytes], Bucket]) -> Bucket | None:
-    """The bucket of an entry that belongs in the trees; None if it is unreadable, flushed or exact."""
+    """Return an entry's bucket, or None if the trees omit it: unreadable, flushed or strongly consistent."""
     if entry.value is None or not entry.name:
         return None
     bucket = buckets(entry.name[1 : 1 + entry.name[0]])
@@ -81,18 +84,18 @@ class Trees:
     """All Merkle trees of one node.
 
     Args:
-        partition_bits: log2 of the cluster's partitions.
-        page_keys: The most keys that one step subtracts.
+        partition_bits: log2 of the number of partitions.
+        page_keys: The maximum number of keys that one step subtracts.
     Attributes:
-        forests: The trees of all partitions, by N. A missing forest is made when it is asked for.
+        forests: The trees of all partitions, by N. A missing forest is created on demand.
         scan: The scan that is building the trees, or None.
         is_complete: A scan has counted all records.
         rebuilds: The number of calls of ``rebuild``.
-        unreadable: The digests of unreadable records that wait for repair, the oldest first. True marks a
-            record that is lost for good.
-        on_unreadable: Called with each such digest when it is met.
-        leaving: Spaces of flushed buckets whose keys are still being subtracted, with the bucket's N and the
-            digest up to which that is done. Until it is over, no partition can be compared.
+        unreadable: The digests of unreadable records that await repair, oldest first. True marks a record
+            that is permanently lost.
+        on_unreadable: Called with the digest of each unreadable record when it is found.
+        leaving: The spaces of flushed buckets whose keys are still being subtracted, each with the bucket's N
+            and the digest reached so far. No partition can be compared until this is empty.
     """
 
     def __init__(self, partition_bits: int, *, page_keys: int = 0) -> None:
@@ -121,7 +124,7 @@ class Trees:
         self.forest(n).update_many(count, digests, before, after)
 
     def prepare_removal(self, n: Copies, digests: bytes, fingerprints: Buffer) -> Callable[[], None]:
-        """Return a function that subtracts some records. The engine removes them before that is called."""
+        """Return a function that subtracts some records. Call it once the engine has removed them."""
         count = len(digests) // DIGEST_BYTES
         counted = self._counted(count, digests, fingerprints)
         return partial(self.forest(n).update_many, count, digests, counted, bytes(8 * count))
@@ -134,7 +137,7 @@ class Trees:
         return (np.frombuffer(memoryview(fingerprints), np.uint64, count) * ~ahead).tobytes()
 
     def rebuild(self) -> None:
-        """Build all trees anew: the data has changed in other ways than by ``update``."""
+        """Discard all trees, so that a scan rebuilds them. Call this if data changed without ``update``."""
         self.forests.clear()
         self.scan, self.is_complete = None, False
         self.rebuilds += 1
@@ -164,10 +167,10 @@ class Trees:
         )
 
     def retire(self, engine: Engine, space: int, n: Copies) -> None:
-        """Retire the space of a flushed bucket with ``n`` copies, and subtract its keys from the trees.
+        """Retire the space of a flushed bucket with ``n`` replicas, and subtract its keys from the trees.
 
-        A small space is subtracted at once, and a large one by ``subtract_step``. Until then the engine shows
-        a key's old record to a write, so the write subtracts it.
+        A small space is subtracted at once, and a large one by ``subtract_step``. Until then, a write to a
+        key still finds the old record in the engine, so that write subtracts it.
 
         Raises:
             StorageError: The engine refused.
@@ -181,7 +184,7 @@ class Trees:
             subtract()
 
     def add_bucket(self, engine: Engine, bucket: Bucket) -> None:
-        """Add the records of a bucket that has switched to its staged copy. Many records need a rebuild."""
+        """Add the records of a converted bucket that has switched to its staged copy, or rebuild if many."""
         spaces = () if bucket.is_exact else (bucket.space, bucket.space | ELEMENTS)
         pages = [self._whole_space(engine, space) for space in spaces]
         if self.leaving or None in pages:
@@ -191,7 +194,7 @@ class Trees:
         self._add(bucket, [entry for page in pages for entry in page or ()])
 
     def drop_leaving(self, engine: Engine) -> None:
-        """Retire the spaces of flushed buckets at once, and build all trees anew."""
+        """Retire the spaces of all flushed buckets at once, and rebuild the trees instead of subtracting."""
         while self.leaving:
             engine.retire(self.leaving.popitem()[0])
         self.rebuild()
@@ -221,7 +224,7 @@ class Trees:
         return self.is_complete and not self.leaving
 
     def roots(self, n: Copies, partitions: Buffer) -> bytes:
-        """The root of each partition (uint32 each) for ``n``, 16 bytes; zeros until a scan has ended."""
+        """Return the 16-byte roots of some partitions (packed uint32); zeros until a scan has completed."""
         roots = self.forest(n).roots(partitions)
         return roots if self.is_complete else bytes(len(roots))
 
@@ -235,7 +238,7 @@ class Trees:
         return memoryview(tree.level(tree.depth)).cast("Q")
 
     def correct(self, n: Copies, leaf: int, held: int, total: int) -> None:
-        """Change a leaf, numbered over all partitions, from the sum ``held`` to the scanned ``total``.
+        """Correct a leaf, numbered across all partitions, from its sum ``held`` to the scanned ``total``.
 
         A leaf is wrong after a change that the trees have missed, such as a record that is readable again.
         """
@@ -244,10 +247,10 @@ class Trees:
         self._corrected += 1
 
     def subtract_step(self, engine: Engine, cold_reads: ColdReads) -> bool:
-        """Subtract some keys of flushed buckets; False if none was left.
+        """Subtract one page of keys of a flushed bucket. Returns False if there was nothing to do.
 
         Raises:
-            ColdRead, StorageError: The next step goes on from the same place.
+            ColdRead, StorageError: The next step continues from the same digest.
         """
         if not self.leaving:
             return False
@@ -259,7 +262,7 @@ class Trees:
         except ColdRead:
             if engine.count(space) * BLOCK_BYTES < sum(map(engine.count_bytes, engine.spaces())):
                 raise
-            # A rebuild reads less from the disk than a block for each flushed key.
+            # A rebuild reads less from the disk than fetching one block per flushed key would.
             self.drop_leaving(engine)
             return True
         if page:
@@ -281,10 +284,10 @@ class Trees:
 
     def forest(self, n: Copies) -> merkle.Forest:
         """The trees of all buckets with one N."""
-        found = self.forests.get(n)
-        if found is None:
-            found = self.forests[n] = merkle.Forest(self.partition_bits, self.leaf_bits)
-        return found
+        forest = self.forests.get(n)
+        if forest is None:
+            forest = self.forests[n] = merkle.Forest(self.partition_bits, self.leaf_bits)
+        return forest
 
 
 def fingerprints_of(entries: Sequence[Entry]) -> tuple[bytes, array[int]]:

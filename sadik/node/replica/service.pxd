@@ -16,7 +16,11 @@ cdef class ReplicaService:
     cdef CounterChild _reads_served
     cdef Peers _peers
 
-    @cython.locals(batch=Batch, stops=list, reasons=list, replies=list, handed_over=list, received=CounterChild, status=bytearray, number=Py_ssize_t, first=Py_ssize_t, stop=Py_ssize_t, index=Py_ssize_t, reason=int, worst=int, frame=frames.Frame)
+    @cython.locals(
+        batch=Batch, stops=list, reasons=list, replies=list, hint_replies=list, received=CounterChild,
+        status=bytearray, number=Py_ssize_t, first=Py_ssize_t, stop=Py_ssize_t, index=Py_ssize_t, reason=int,
+        worst=int, frame=frames.Frame
+    )
     cpdef _on_sets(self, list messages, int kind=*)
     @cython.locals(stops=list, number=Py_ssize_t, frame=frames.Frame)
     cpdef _on_reads(self, list messages)

@@ -1,8 +1,20 @@
-"""The replica's part in other nodes' requests: merge their version sets, compare their reads, and reply.
+"""The replica side of the quorum protocol (Dynamo 4.4, 4.5): merge writes, compare reads, and reply.
 
-All messages of one kind that a turn of the event loop has brought are one batch. A reply says that a set is
-as durable as the node's mode promises, so in mode ``always`` it waits for the sync. The reply to a hint waits
-in mode ``interval``, too, because the sender then removes a copy that is on its disk.
+``coordinator/quorum_tracker.py`` is the other side. This service handles these messages:
+
+| message | action | reply |
+|---|---|---|
+| SETS | merge version sets into the local replica | empty if all were accepted, or a status for each |
+| REPAIRS | the same, for background traffic | the same, on the bulk lane |
+| HINTED | store version sets as hints for another node | empty if all were stored, or a status for each |
+| READS | compare fingerprints with the local sets | the version sets that differ |
+
+All SETS that arrive in one turn of the event loop are merged as one batch, and likewise for REPAIRS and
+READS.
+
+An acknowledgement means that a version set is as durable as the node's ``--sync`` mode promises, so in mode
+``always`` it waits for the fsync. The acknowledgement of a delivered hint also waits in mode ``interval``,
+because the sender then removes a copy that is on its disk.
 
 This module is compiled (``service.pxd``).
 """
@@ -48,7 +60,7 @@ _REPAIRS_REPLY: Final = Kind.REPAIRS | REPLY
 
 
 class ReplicaService:
-    """Answers SETS, REPAIRS, HINTED and READS, also if they come by way of a relay."""
+    """Answers SETS, REPAIRS, HINTED and READS, including the writes that arrive through a relay."""
 
     def __init__(
         self,
@@ -74,7 +86,7 @@ class ReplicaService:
         self._relays = Relays(peers, self._on_sets, view)
 
     def _on_sets(self, messages: Messages, kind: int = Kind.SETS | REPLY) -> None:
-        """Merge version sets, and send replies of this ``kind``."""
+        """Merge the version sets of some messages, and acknowledge each with a reply of this ``kind``."""
         try:
             batch, stops, reasons, _ = packets.decode_sets([frame.payload for _, frame in messages])
         except ProtocolError as error:
@@ -84,51 +96,53 @@ class ReplicaService:
         try:
             ticket = self._store.merge(batch)
         except MemoryFull:
-            # The deletes among the sets are stored.
+            # The version sets that need no more memory, such as deletes, were still stored.
             ticket = self._store.ticket_last
         except StorageError as error:
             log.warning("version sets from other nodes are not stored: %s", error)
         replies: Replies = []
-        handed_over: Replies = []
+        hint_replies: Replies = []
         status, first = batch.status, 0
         for number, (node, frame) in enumerate(messages):
             stop, reason, worst = stops[number], reasons[number], _MERGED
             for index in range(first, stop):
                 worst = max(worst, status[index])
                 if status[index] == _KNOWN:
-                    # A set that is known here may not be durable yet.
+                    # The replica already has this version set, but it may not be durable yet.
                     ticket = self._store.ticket_last
             received = self._received[min(reason, _LAST_REASON)]
             received.value += stop - first
-            # The sender of a refill counts the sets that were new here.
+            # A refill always gets the statuses, because its sender counts the version sets that were new.
             statuses = bytes(status[first:stop]) if worst > _KNOWN or reason == _REFILL else b""
             reply = node, frame.request, statuses
             if reason == _HINT:
-                handed_over.append(reply)
+                hint_replies.append(reply)
             else:
                 replies.append(reply)
             first = stop
-        if handed_over:
-            self._store.note_hinted([batch.name(at) for at in range(batch.count) if status[at] == _MERGED])
+        if hint_replies:
+            self._store.note_hinted(
+                [batch.name(position) for position in range(batch.count) if status[position] == _MERGED]
+            )
             self._relays.share_hints([node for node, _ in messages], batch, stops, reasons)
         sync = self._sync
         if replies:
             self._reply(kind, replies, sync, ticket if sync.is_awaited and sync.pending(ticket) else 0)
-        if handed_over:
-            self._reply(kind, handed_over, sync, ticket if sync.at_risk(ticket) else 0)
+        if hint_replies:
+            self._reply(kind, hint_replies, sync, ticket if sync.at_risk(ticket) else 0)
 
     def _on_malformed_sets(self, kind: int, messages: Messages, error: ProtocolError) -> None:
         if len(messages) > 1:
-            # The packets of the other nodes may be sound.
-            for one in messages:
-                self._on_sets([one], kind)
+            # Retry each message separately, because the others may be intact.
+            for message in messages:
+                self._on_sets([message], kind)
             return
         node, frame = messages[0]
         log.warning("node %s sent a malformed packet of version sets: %s", node, error)
         self._peers.send(node, kind, frame.request, (bytes((replica.INVALID,)),))
 
     def _on_hinted(self, messages: Messages) -> None:
-        """Keep version sets for nodes that are down."""
+        """Store version sets as hints for a primary that is down, as its fallback (Dynamo 4.6)."""
         for node, frame in messages:
             try:
                 batch, _, _, (owner,) = packets.decode_sets([frame.payload])
@@ -148,11 +162,13 @@ class ReplicaService:
             except (InvalidRequest, StorageError, UnicodeDecodeError) as error:
                 log.warning("hints from node %s are not kept: %s", node, error)
                 payload = bytes((NOT_STORED,)) * batch.count
-            waits = ticket if self._hint_sync.pending(ticket) else 0
-            self._reply(Kind.HINTED | REPLY, [(node, frame.request, payload)], self._hint_sync, waits)
+            awaited_ticket = ticket if self._hint_sync.pending(ticket) else 0
+            self._reply(
+                Kind.HINTED | REPLY, [(node, frame.request, payload)], self._hint_sync, awaited_ticket
+            )
 
     def _on_reads(self, messages: Messages) -> None:
-        """Compare the stored sets with the fingerprints that coordinators have sent."""
+        """Compare local version sets with coordinators' fingerprints, and reply with those that differ."""
         try:
             count, digests, fingerprints, stops = packets.decode_reads(
                 [frame.payload for _, frame in messages]
@@ -183,10 +199,11 @@ class ReplicaService:
 
     def _on_malformed_reads(self, messages: Messages, error: ProtocolError) -> None:
         if len(messages) > 1:
-            for one in messages:
-                self._on_reads([one])
+            for message in messages:
+                self._on_reads([message])
             return
-        # Any reply could be mistaken for an answer. The reader's deadline or its other replicas decide.
+        # Send nothing, because any reply could be mistaken for a valid one. The coordinator reaches its
+        # quorum with other replicas, or times out.
         log.warning("node %s sent a malformed read: %s", messages[0][0], error)
 
     def _reply(self, kind: int, replies: Replies, sync: SyncService, ticket: int) -> None:
@@ -197,9 +214,10 @@ class ReplicaService:
             self._on_synced(kind, replies, None)
 
     def _on_synced(self, kind: int, replies: Replies, error: StorageFailed | None) -> None:
-        # After a failed sync nobody knows whether the sets are stored. Silence says just that.
+        # After a failed fsync it is unknown whether the version sets are stored. Sending no reply conveys
+        # that.
         if error is None:
             lane = BULK if kind == _REPAIRS_REPLY else _DATA
             for node, request, payload in replies:
-                # A reply may be lost with its link. The coordinator has a deadline, and hears of the link.
+                # A reply is lost if its link breaks. The coordinator notices that, and also has a deadline.
                 self._peers.send(node, kind, request, (payload,), lane)
