@@ -1,7 +1,10 @@
-# Reads version sets with typed values: the totals of counters, and the heads of collections. Inline.
+# Inline functions that read and increment version sets with typed values: the totals of counters, and the
+# heads of collections.
 #
-# The rules are in sadik/kernels/reference/typed.py. A first pass finds the bottom, the stamp up to which all values are
-# hidden. A second pass reads the values above it.
+# sadik/kernels/reference/typed.py states the rules and defines the terms. A first pass finds `bottom`, the
+# timestamp up to which all values are hidden. A second pass reads the values above it. A variable named
+# `head` is the fixed-width header of any value (version_set.pxd), whereas `is_head` tests for a value of the
+# kind HEAD.
 
 cimport cython
 from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint8_t, uint64_t
@@ -30,20 +33,20 @@ cdef enum:
     KIND_LAST = 5
     TOTAL_BYTES = 24        # since 8, total 16
     TOTAL_ROOM = 78         # bytes that a first increment adds: an entry, a head, a total, and the header of an empty set
-    HEAD_PAYLOAD = 17       # floor 8, created 8, kind 1
-    FIELD_METADATA = 17     # of a field's head: floor 8, reach 8, has a value 1. A dead head adds its expiry, 8
-    STAMP_SHIFT = 16        # a stamp begins with Unix milliseconds
-    SERIES_GAP = 128        # stamps that stay free below a backdated series
+    HEAD_PAYLOAD = 17       # clear timestamp 8, created 8, kind 1
+    FIELD_METADATA = 17     # field head: `floor` 8, reach 8, has a value 1; a dead head adds its expiry, 8
+    STAMP_SHIFT = 16        # the bits of a timestamp above these are Unix milliseconds
+    SERIES_GAP = 128        # timestamps that stay free below a backdated series
     FOLD = 0                # the actor of the total that sums up all ended series
 
 
 cdef struct View:
     int kind                # of the elements; 0: no collection
     int64_t expires
-    uint64_t bottom         # values that began at or below this stamp are hidden
+    uint64_t bottom         # values that began at or below this timestamp are hidden
     const uint8_t* value    # head of the string that is shown, or NULL
     Py_ssize_t body_start
-    uint64_t written        # of an element: the stamp at which that value was written first
+    uint64_t written        # of an element: the timestamp at which that value was first written
     bint counts             # some totals are visible
     int128 total
 
@@ -57,7 +60,7 @@ cdef inline bint is_head(const uint8_t* head) noexcept nogil:
 
 
 cdef inline uint64_t since_of(const uint8_t* head, const uint8_t* body) noexcept nogil:
-    """The stamp at which a series starts."""
+    """The timestamp at which a series starts."""
     return load64(body + metadata_bytes(head))
 
 
@@ -96,7 +99,7 @@ cdef inline bint tells_expiry(const uint8_t* head, const uint8_t* body, int kind
 
 
 cdef inline uint64_t end_of(const uint8_t* head) noexcept nogil:
-    """The stamp up to which the expiry of a value ends a key."""
+    """The timestamp up to which a value's expiry clears its key."""
     return max(min(<uint64_t>expires_of(head), UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT, stamp_of(head))
 
 
@@ -118,12 +121,12 @@ cdef inline bint is_renewed(const Set* source, const uint8_t* dead) noexcept nog
 
 
 cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expired, int kind, uint64_t bottom) noexcept nogil:
-    """The expiry of a value as a stamp, if it lies before the creation that all newer expiries name; else 0.
+    """A value's expiry as a timestamp if the key was created again after it, and not renewed; else 0.
 
-    Without a newer expiry, the last creation decides.
+    A newer head renews the key if it sets an expiry, and its creation timestamp is not after this expiry.
     """
     cdef Py_ssize_t i
-    cdef uint64_t end = end_of(expired), found = 0
+    cdef uint64_t end = end_of(expired), result = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
     cdef const uint8_t* payload
@@ -131,28 +134,28 @@ cdef inline uint64_t end_before_creation(const Set* source, const uint8_t* expir
         payload = body + metadata_bytes(head)
         if is_head(head) and payload[16] == kind and stamp_of(head) > stamp_of(expired):
             if load64(payload + 8) > end:
-                found = end
+                result = end
             elif tells_expiry(head, payload, kind, bottom):
                 return 0
         body += body_bytes(head)
         head += HEAD_BYTES
-    return found
+    return result
 
 
 cdef inline uint64_t earlier_end(const Set* source, const uint8_t* value, int kind, uint64_t bottom, int64_t now_ms) noexcept nogil:
     """Return the latest expiry that passed before the key was created again, among the heads and `value` (or NULL)."""
     cdef Py_ssize_t i
-    cdef uint64_t found = 0
+    cdef uint64_t result = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
     for i in range(source.value_count):
         if 0 <= expires_of(head) <= now_ms and (
             head == value or (is_head(head) and tells_expiry(head, body + metadata_bytes(head), kind, bottom))
         ):
-            found = max(found, end_before_creation(source, head, kind, bottom))
+            result = max(result, end_before_creation(source, head, kind, bottom))
         body += body_bytes(head)
         head += HEAD_BYTES
-    return found
+    return result
 
 
 cdef inline bint may_lapse(const Set* source) noexcept nogil:
@@ -178,12 +181,13 @@ cdef inline bint has_times(const Set* source) noexcept nogil:
 
 
 cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t began, int64_t now_ms, View* out) noexcept nogil:
-    """Give a field the expiry of a value. If the expiry has passed, raise the bottom instead, and return False."""
+    """Give a field the expiry of a value. If it has passed, raise `bottom` instead, and return False."""
     cdef bint is_dead = flags_of(head) & FLAG_TOMBSTONE
     cdef uint64_t end = load64(body + FIELD_METADATA) if is_dead else <uint64_t>expires_of(head)
     end = min(end, UINT64_MAX >> STAMP_SHIFT) << STAMP_SHIFT
     if end:
-        # A fast clock may have stamped the field after its expiry. The head's stamp is above all that it has seen.
+        # A fast clock may have given the field timestamps after its expiry. The head's timestamp is above all
+        # that it has seen.
         end = max(end, stamp_of(head))
     if is_dead or (expires_of(head) >= 0 and (expires_of(head) <= now_ms or began > end)):
         out.bottom = max(out.bottom, end)
@@ -193,12 +197,12 @@ cdef inline bint take_expiry(const uint8_t* head, const uint8_t* body, uint64_t 
 
 
 cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, View* out) noexcept nogil:
-    """Find the value, the expiry and the bottom of an element whose set has an expiry or a head."""
+    """Find the value, the expiry and `bottom` of an element whose set has an expiry or a head."""
     cdef Py_ssize_t i
     cdef uint64_t deleted = 0, began = 0, written
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body = source.bodies
-    cdef const uint8_t* bare = NULL
+    cdef const uint8_t* counter_head = NULL
     cdef const uint8_t* bare_body = NULL
     out.bottom, out.value = floor, NULL
     for i in range(source.value_count):
@@ -219,8 +223,8 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
             if not is_total(head) and not flags_of(head) & FLAG_TOMBSTONE:
                 written = stamp_of(head)
         elif not body[16]:
-            if bare == NULL or stamp_of(head) >= stamp_of(bare):
-                bare, bare_body = head, body
+            if counter_head == NULL or stamp_of(head) >= stamp_of(counter_head):
+                counter_head, bare_body = head, body
         elif load64(body + 8) >= deleted:
             written = load64(body)
         if written > floor and (
@@ -231,15 +235,15 @@ cdef inline void view_field(const Set* source, uint64_t floor, int64_t now_ms, V
         head += HEAD_BYTES
     if out.value != NULL and not take_expiry(out.value, source.bodies + out.body_start, began, now_ms, out):
         out.value = NULL
-    if out.value == NULL and bare != NULL and load64(bare_body + 8) > out.bottom:
-        take_expiry(bare, bare_body, began, now_ms, out)
+    if out.value == NULL and counter_head != NULL and load64(bare_body + 8) > out.bottom:
+        take_expiry(counter_head, bare_body, began, now_ms, out)
 
 
 @cython.overflowcheck(False)
 cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bint element, View* out) noexcept nogil:
-    """Read a key's set, or that of an element; `floor` hides what is not above it."""
+    """Compute the visible state of a key or an element above `floor`, like `typed.look`."""
     cdef Py_ssize_t i, offset = 0
-    cdef uint64_t reset = floor, newest = 0, called = 0, folded = 0
+    cdef uint64_t reset = floor, newest = 0, expiry_set_at = 0, folded = 0
     cdef const uint8_t* head = source.heads
     cdef const uint8_t* body
     cdef const uint8_t* expiring = NULL
@@ -261,7 +265,8 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
                 reset = max(reset, load64(source.bodies + offset))
             else:
                 reset = max(reset, stamp_of(head))
-                # Actors ascend, so on equal stamps the later one is the greater. An add that a remove has not seen survives it.
+                # Values are sorted by actor, so of equal timestamps the later value wins. An element's
+                # tombstones do not compete, so an add survives a remove that has not seen it.
                 if stamp_of(head) >= newest and not (element and flags_of(head) & FLAG_TOMBSTONE):
                     newest = stamp_of(head)
                     out.value = head
@@ -287,10 +292,10 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
         head = source.heads
         offset = 0
         for i in range(source.value_count):
-            if is_head(head) and stamp_of(head) >= called and tells_expiry(
+            if is_head(head) and stamp_of(head) >= expiry_set_at and tells_expiry(
                 head, source.bodies + offset + metadata_bytes(head), out.kind, reset
             ):
-                called = stamp_of(head)
+                expiry_set_at = stamp_of(head)
                 out.expires = expires_of(head)
             offset += body_bytes(head)
             head += HEAD_BYTES
@@ -300,8 +305,9 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
                 out.value = NULL
         out.bottom = reset
         if 0 <= out.expires <= now_ms:
-            # A fast clock may have stamped the key after its expiry. The head's stamp is above all that it has seen.
-            out.bottom = max(reset, called, <uint64_t>out.expires << STAMP_SHIFT)
+            # A fast clock may have given the key timestamps after its expiry. The head's timestamp is above
+            # all that it has seen.
+            out.bottom = max(reset, expiry_set_at, <uint64_t>out.expires << STAMP_SHIFT)
             out.expires = -1
             out.value = NULL
             out.kind = kind_above(source, out.bottom)
@@ -310,7 +316,7 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
     for i in range(source.value_count):
         body = source.bodies + offset
         if is_total(head):
-            # A fold includes all series that ended before it.
+            # The folded total already includes all series that ended before it.
             if since_of(head, body) > out.bottom and (stamp_of(head) > folded or actor_of(head) == FOLD):
                 memcpy(&part, body + metadata_bytes(head) + 8, 16)
                 out.total += part
@@ -322,13 +328,13 @@ cdef inline void view_set(const Set* source, uint64_t floor, int64_t now_ms, bin
 
 
 cdef inline uint64_t series_name(uint64_t actor, uint64_t since) noexcept nogil:
-    """The actor under which a node's series of increments stands."""
+    """The actor id of the series of increments that a node's `actor` began at `since`."""
     return mix(actor ^ since)
 
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t own_series(const Set* source, uint64_t bottom, uint64_t actor, uint64_t stamp, Py_ssize_t* body_start) noexcept nogil:
-    """The value that holds the series which this actor may extend, or -1."""
+    """The index of the value with the series that this actor may extend, or -1."""
     cdef Py_ssize_t i, offset = 0
     cdef uint64_t since
     cdef const uint8_t* head = source.heads
@@ -355,8 +361,9 @@ cdef inline Py_ssize_t put_increment(
 ) noexcept nogil:
     """Write a copy of `source` after an increment, without its hidden totals; returns the length.
 
-    `delta` counts units. A new series is backdated, at most to `earliest`, unless that is 0. `dot` holds a new stamp,
-    and gets the stamp of the increment's dot, which is backdated likewise to `dot_earliest`.
+    `delta` is in units of 10**-17. A new series is backdated, but not below `earliest`, unless that is 0.
+    `dot` passes in a fresh timestamp, and returns that of the increment's dot, which is backdated likewise
+    according to `dot_earliest`.
     """
     cdef Py_ssize_t i, at = 0, own, offset = 0, entry_count, kept = 0
     cdef uint64_t stamp = dot[0], since = dot[0], name
@@ -419,7 +426,10 @@ cdef inline bint total_whole(const View* view, int128* number) noexcept nogil:
 
 @cython.overflowcheck(False)
 cdef inline Py_ssize_t put_amount(uint8_t* out, int128 units, int64_t base) noexcept nogil:
-    """Write units and a number as decimal digits, without zeros at the end; the length, 0 where it has too many."""
+    """Write `base` plus `units` in decimal, without trailing zeros in the fraction.
+
+    Returns the length, or 0 if the sum is outside the range of int64.
+    """
     cdef uint8_t digits[40]
     cdef Py_ssize_t count = 0, length = 0, i
     cdef int128 rest
