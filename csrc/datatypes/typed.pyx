@@ -1,5 +1,5 @@
-# Totals that add up and heads of collections, in version sets. Contract in sadik/kernels/reference/typed.py; the rules themselves are
-# in type_view.pxd.
+# The Python interface to counters and collection heads in version sets. It is documented in
+# sadik/kernels/reference/typed.py, and the rules are implemented in type_view.pxd.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsLongLongAndOverflow
@@ -135,7 +135,7 @@ cpdef bytes increment(data, uint64_t bottom, uint64_t actor, uint64_t stamp, del
 
 
 cdef bint is_series_of(uint64_t actor, uint64_t name, const Set* source) noexcept nogil:
-    """Whether a set has a total of this name, and it is the actor's."""
+    """Whether a set has a total under the id `name` that belongs to a series of this actor."""
     cdef Py_ssize_t i, offset = 0
     cdef const uint8_t* head = source.heads
     for i in range(source.value_count):

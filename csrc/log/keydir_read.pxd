@@ -1,4 +1,8 @@
-# Reading records out of maps that may fault: each step is plain C, run under the guard. Inline, for keydir.pyx.
+# Inline functions that copy records out of memory-mapped segments, for keydir.pyx.
+#
+# Access to a map may raise SIGBUS. So each step is plain C, and runs under `guard_run` (guard.h), which turns
+# the signal into an error result. After a fault, the caller fails the current record and resumes with the
+# next. `room` is the number of readable bytes from the start of a record.
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
@@ -21,7 +25,7 @@ cdef enum:
     ERROR = 2
 
 cdef struct Probe:
-    # The arguments and results of a guarded step. Results are written once, at its end.
+    # The arguments and results of a guarded read of one record. Results are written once, at its end.
     const uint8_t* record
     uint64_t room
     const record_salt* salt
@@ -32,7 +36,7 @@ cdef struct Probe:
     bint sound
 
 cdef struct Plan:
-    # One operation of a batch between its steps.
+    # The state of one key's read in a batch, between the lookup, the header check and the copy.
     Slot* slot
     Table* table
     uint64_t high
@@ -56,11 +60,11 @@ cdef struct BatchWork:
     int64_t* offsets
 
 cdef struct PageWork:
-    # A page that is being filled. A record counts only after it is copied and checked.
+    # A page of `scan_packed` that is being filled. A record counts only after it is copied and checked.
     Plan* plans
     Py_ssize_t first
     Py_ssize_t stop
-    uint8_t* digests            # of all plans; in the end of those that are in the page
+    uint8_t* digests            # those of all plans, compacted to those that are in the page
     Py_ssize_t taken
     uint32_t* name_lengths
     uint32_t* value_lengths
@@ -74,8 +78,8 @@ cdef inline void read_header(void* argument) noexcept nogil:
     cdef Probe* probe = <Probe*>argument
     cdef record_header header
     memcpy(&header, probe.record, RECORD_HEADER)
-    # The bytes come from a map that may change under us: check and use this copy, never the map again. Without the barrier
-    # the compiler takes the two for the same and reads some fields twice.
+    # The mapped bytes may change concurrently, so validate and use only this copy. Without the barrier, the
+    # compiler assumes that copy and map are equal, and reads some fields twice.
     guard_barrier()
     probe.sound = (
         record_header_valid(probe.salt, probe.offset, &header)
@@ -103,7 +107,7 @@ cdef inline void read_name_and_body(void* argument) noexcept nogil:
 
 
 cdef inline void read_headers(void* argument) noexcept nogil:
-    """Check the headers of a window of plans; `first` tells how far it came when a page faults."""
+    """Check the headers of a window of plans. After a fault, `first` is the plan that caused it."""
     cdef BatchWork* work = <BatchWork*>argument
     cdef Plan* plan
     cdef record_header header

@@ -1,16 +1,23 @@
-# The tables of the keydir: open addressing in digest order. Inline, for keydir.pyx.
+# The hash tables of the keydir: open addressing with linear probing, kept in digest order. These functions
+# are inline, for keydir.pyx.
 #
-# Slots of 32 bytes. A slot's home is the digest's bits behind those of the partition, scaled to the table's capacity, so homes rise
-# with digests, and keys that collide are kept in order too: the whole table is sorted by digest, and a scan is a walk.
-# A *crowd* is a group of keys that share the first half of their digest, as the elements of one collection do. A large
-# crowd gets a range of slots of its own. The second half of the digest gives a key's home in that range. Leading bits
-# that all keys of the crowd share are skipped, because hints share some.
-# The other keys may be *skewed*: those of one hash tag, or those that arrive or go in digest order. Such a table divides
-# its digests into equal bins, and gives each bin slots for its number of keys.
-# Small crowds push keys far from their homes. Such a table notes the distance of the last search for every eight homes, and
-# the next search starts there. A wrong distance only costs time.
-# Invariants: slots between a key's home and its place are all taken; no place is below its home; a run never wraps (there is
-# a tail behind the last home); the last slot of the allocation is always empty.
+# A slot has 32 bytes. A key's *home* is its ideal slot: the bits of its digest after the partition bits,
+# scaled to the table's capacity. Homes therefore rise with digests. Colliding keys are kept in order too, so
+# the whole table is sorted by digest, and a scan is a linear pass. Three refinements handle digests that are
+# not uniform:
+#
+# - A *crowd* is a group of keys that share the first half of their digest, as the elements of one collection
+#   do. A large crowd gets a range of homes (`places`) of its own, in which the second half of the digest
+#   selects a key's home. Leading bits that all keys of the crowd share are skipped, because hints share some.
+# - The other keys may be *skewed*: those of one hash tag, or those that are inserted or removed in digest
+#   order. Such a table divides the digest range into equal *bins*, and gives each bin homes according to its
+#   number of keys.
+# - Small crowds push keys far from their homes. Such a table caches the probe *distance* of the last search
+#   for every eight homes, and the next search starts there. A wrong distance only costs time.
+#
+# Invariants: all slots between a key's home and its actual slot are occupied. No key lies before its home. A
+# probe run never wraps around, because a tail of extra slots follows the last home. The last slot of the
+# allocation is always empty.
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
@@ -41,9 +48,9 @@ cdef enum:
     SLOT_REMOVED = 4
     SLOT_UNSCANNED = 8
     GALLOP_AFTER = 24
-    HOMES_BITS = 3      # eight homes share a noted distance
-    DISTANCE_BITS = 2   # a noted distance counts four slots
-    NOTED_ABOVE = 4     # a table notes distances if their mean is greater; evenly spread keys have 2 after a growth
+    HOMES_BITS = 3      # eight homes share a cached distance
+    DISTANCE_BITS = 2   # a cached distance is in units of four slots
+    NOTED_ABOVE = 4     # distances are cached if their mean exceeds this; uniform keys have 2 after growth
     CAPACITY_MIN = 8
     CROWD_MIN = 64
     DISTANCE_MAX = 256  # the greatest mean distance of keys from their homes in a shrunk table
@@ -62,9 +69,9 @@ cdef struct Slot:
 cdef struct Crowd:
     uint64_t high
     uint64_t low        # of its first key
-    uint32_t before     # places of the crowds before it
+    uint32_t before     # the number of homes of the crowds before it
     uint32_t places
-    uint32_t shared     # leading bits of `low` that all of its keys had when it was made
+    uint32_t shared     # leading bits of `low` that all its keys shared at the last rebuild
 
 cdef struct Crowds:     # the sorted crowds follow this struct, and then the bins
     uint32_t count
@@ -74,18 +81,18 @@ cdef struct Crowds:     # the sorted crowds follow this struct, and then the bin
 cdef struct Table:
     Slot* slots
     Crowds* crowds      # NULL: none
-    uint8_t* distances  # lies behind the slots; NULL: none are noted
+    uint8_t* distances  # stored after the slots; NULL if distances are not cached
     uint32_t capacity   # homes are 0 .. capacity - 1
     uint32_t allocated  # capacity and tail
     uint32_t used
     uint16_t bits       # leading bits of the digest that all keys of the table share
     uint16_t front      # the bin of the last key whose insertion caused a rebuild
-    uint32_t pushed     # slots that were moved to make room since the last rebuild, in sixteens
-    uint32_t uneven     # `used` when the keys were too uneven for a smaller table; 0: they were not
+    uint32_t pushed     # slots shifted by insertions since the last rebuild, in units of 16
+    uint32_t uneven     # `used` when the keys were last too uneven to shrink the table, or 0
 
 
 cdef inline unsigned length_class(uint32_t length) noexcept nogil:
-    """Eight significant bits of a length, rounded up, in 12 bits."""
+    """Compress a record length to 12 bits, rounding it up to eight significant bits."""
     cdef unsigned exponent, mantissa
     if length < 128:
         return length
@@ -108,7 +115,7 @@ cdef inline int64_t slot_bytes(const Slot* slot) noexcept nogil:
 
 
 cdef inline bint below(const Slot* slot, uint64_t high, uint64_t low) noexcept nogil:
-    """Whether a slot is taken by a smaller digest."""
+    """Whether a slot is occupied by a smaller digest."""
     return slot.meta != 0 and (slot.high < high or (slot.high == high and slot.low < low))
 
 
@@ -125,12 +132,12 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
     cdef const Crowd* crowds = <const Crowd*>(table.crowds + 1)
     cdef uint32_t first = 0, stop = table.crowds.count, middle
     cdef const uint32_t* own = table.crowds.bins
-    cdef uint64_t place
+    cdef uint64_t index
     if own == NULL:
-        place = scaled(high, table.bits, table.capacity - table.crowds.places)
+        index = scaled(high, table.bits, table.capacity - table.crowds.places)
     else:
         own += scaled(high, table.bits, BINS)
-        place = own[0] + scaled(high, table.bits + BIN_BITS, own[1] - own[0])
+        index = own[0] + scaled(high, table.bits + BIN_BITS, own[1] - own[0])
     while first < stop:
         middle = (first + stop) >> 1
         if crowds[middle].high < high:
@@ -138,25 +145,25 @@ cdef inline uint64_t home_among(const Table* table, uint64_t high, uint64_t low)
         else:
             stop = middle
     if first == table.crowds.count:
-        return place + table.crowds.places
+        return index + table.crowds.places
     if crowds[first].high == high:
         if shared_bits(low, crowds[first].low) >= crowds[first].shared:
-            place += scaled(low, crowds[first].shared, crowds[first].places)
+            index += scaled(low, crowds[first].shared, crowds[first].places)
         elif low > crowds[first].low:
-            place += crowds[first].places - 1
-    return place + crowds[first].before
+            index += crowds[first].places - 1
+    return index + crowds[first].before
 
 
 cdef inline uint64_t guess(const Table* table, uint64_t start) noexcept nogil:
-    """The place at which the search for a key with the home `start` begins."""
+    """The slot at which the search for a key with the home `start` begins."""
     if table.distances == NULL:
         return start
     return min(start + (<uint64_t>table.distances[start >> HOMES_BITS] << DISTANCE_BITS), <uint64_t>table.allocated - 1)
 
 
-cdef inline void note_distance(const Table* table, uint64_t start, uint64_t place) noexcept nogil:
+cdef inline void note_distance(const Table* table, uint64_t start, uint64_t index) noexcept nogil:
     if table.distances != NULL:
-        table.distances[start >> HOMES_BITS] = <uint8_t>min((place - start) >> DISTANCE_BITS, <uint64_t>255)
+        table.distances[start >> HOMES_BITS] = <uint8_t>min((index - start) >> DISTANCE_BITS, <uint64_t>255)
 
 
 cdef inline void prefetch_distance(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
@@ -177,39 +184,46 @@ cdef inline void prefetch_slots(const Table* table, uint64_t high, uint64_t low)
 
 
 cdef inline uint64_t seek(const Table* table, uint64_t high, uint64_t low) noexcept nogil:
-    """First place, from the key's home on, that is empty or whose digest is not smaller. The table is not empty."""
-    # The places from home on are "smaller" up to the answer and not afterwards: an empty place counts as not smaller, and
-    # all keys behind it are greater. So a search may begin anywhere.
+    """Find the first slot, from the key's home on, that is empty or whose digest is not smaller.
+
+    The table must not be empty.
+    """
+    # From the home on, `below` is true up to the answer and false afterwards: it is false for an empty slot,
+    # and all keys after an empty slot are greater. So the search may begin at any slot.
     cdef uint64_t start = home(table, high, low)
-    cdef uint64_t place = guess(table, start)
-    if below(&table.slots[place], high, low):
-        place = seek_forward(table, high, low, place + 1)
+    cdef uint64_t index = guess(table, start)
+    if below(&table.slots[index], high, low):
+        index = seek_forward(table, high, low, index + 1)
     else:
-        place = seek_back(table, high, low, start, place)
-    note_distance(table, start, place)
-    return place
+        index = seek_back(table, high, low, start, index)
+    note_distance(table, start, index)
+    return index
 
 
-cdef inline uint64_t seek_forward(const Table* table, uint64_t high, uint64_t low, uint64_t place) noexcept nogil:
-    cdef uint64_t step = GALLOP_AFTER, ahead = place + GALLOP_AFTER
-    while place < ahead:
-        if not below(&table.slots[place], high, low):
-            return place
-        place += 1
+cdef inline uint64_t seek_forward(
+    const Table* table, uint64_t high, uint64_t low, uint64_t index
+) noexcept nogil:
+    cdef uint64_t step = GALLOP_AFTER, ahead = index + GALLOP_AFTER
+    while index < ahead:
+        if not below(&table.slots[index], high, low):
+            return index
+        index += 1
     while ahead < table.allocated and below(&table.slots[ahead], high, low):
-        place = ahead + 1
+        index = ahead + 1
         ahead += step
         step *= 2
-    return bisect(table, high, low, place, min(ahead, <uint64_t>table.allocated - 1))
+    return bisect(table, high, low, index, min(ahead, <uint64_t>table.allocated - 1))
 
 
-cdef inline uint64_t seek_back(const Table* table, uint64_t high, uint64_t low, uint64_t start, uint64_t place) noexcept nogil:
-    cdef uint64_t stop = place - min(place - start, <uint64_t>GALLOP_AFTER)
-    while place > stop:
-        if below(&table.slots[place - 1], high, low):
-            return place
-        place -= 1
-    return bisect(table, high, low, start, place)
+cdef inline uint64_t seek_back(
+    const Table* table, uint64_t high, uint64_t low, uint64_t start, uint64_t index
+) noexcept nogil:
+    cdef uint64_t stop = index - min(index - start, <uint64_t>GALLOP_AFTER)
+    while index > stop:
+        if below(&table.slots[index - 1], high, low):
+            return index
+        index -= 1
+    return bisect(table, high, low, start, index)
 
 
 cdef inline uint64_t bisect(const Table* table, uint64_t high, uint64_t low, uint64_t first, uint64_t last) noexcept nogil:
@@ -228,15 +242,19 @@ cdef inline uint64_t table_bytes(uint64_t allocated) noexcept nogil:
     return allocated * sizeof(Slot) + ((allocated + (1 << HOMES_BITS) - 1) >> HOMES_BITS)
 
 cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd* out, uint32_t* counts) noexcept nogil:
-    """Return the number of large crowds. Either give each its share of `capacity`, or count the other keys by bin."""
+    """Count the large crowds.
+
+    With `out`, also describe each there, with its share of `capacity`. With `counts`, also count the other
+    keys by bin.
+    """
     cdef Py_ssize_t found = 0
-    cdef uint64_t place, high = 0, low = 0, last = 0, keys = 0, before = 0
-    for place in range(<uint64_t>table.allocated + 1):
-        if place < table.allocated:
-            if table.slots[place].meta == 0:
+    cdef uint64_t index, high = 0, low = 0, last = 0, keys = 0, before = 0
+    for index in range(<uint64_t>table.allocated + 1):
+        if index < table.allocated:
+            if table.slots[index].meta == 0:
                 continue
-            if keys and table.slots[place].high == high:
-                last = table.slots[place].low
+            if keys and table.slots[index].high == high:
+                last = table.slots[index].low
                 keys += 1
                 continue
         if keys >= CROWD_MIN:
@@ -250,28 +268,31 @@ cdef inline Py_ssize_t find_crowds(const Table* table, uint64_t capacity, Crowd*
             found += 1
         elif counts != NULL:
             counts[scaled(high, table.bits, BINS)] += <uint32_t>keys
-        if place < table.allocated:
-            high = table.slots[place].high
-            low = last = table.slots[place].low
+        if index < table.allocated:
+            high = table.slots[index].high
+            low = last = table.slots[index].low
             keys = 1
     return found
 
 cdef inline bint is_skewed(const Table* table, uint64_t capacity, const uint32_t* counts, uint64_t keys) noexcept nogil:
     """Whether the `keys` outside large crowds would overflow bins of equal size."""
-    cdef uint64_t i, reach = 0, places = keys * capacity // table.used
+    cdef uint64_t i, reach = 0, homes = keys * capacity // table.used
     for i in range(<uint64_t>BINS):
-        reach = max(reach, places * i >> BIN_BITS) + counts[i]
-        if reach > (places * (i + 1) >> BIN_BITS) + SKEW_MIN + (keys >> 6):
+        reach = max(reach, homes * i >> BIN_BITS) + counts[i]
+        if reach > (homes * (i + 1) >> BIN_BITS) + SKEW_MIN + (keys >> 6):
             return True
     return False
 
-cdef inline void fill_bins(uint32_t* bins, const uint32_t* counts, uint64_t keys, uint64_t places, uint32_t front) noexcept nogil:
-    """Divide `places` among the bins. Each gets seven for six keys, if there are so many.
+cdef inline void fill_bins(
+    uint32_t* bins, const uint32_t* counts, uint64_t keys, uint64_t homes, uint32_t front
+) noexcept nogil:
+    """Divide `homes` among the bins. Each bin gets seven for every six keys, if there are enough.
 
-    Half of the rest goes to the bins from `front` on, where keys in digest order arrive next. All bins share the other half.
+    Half of the rest goes to the bins from `front` on, where keys that arrive in digest order will land next.
+    All bins share the other half.
     """
-    cdef uint64_t i, counted = 0, given = 0, needed = min(places, keys * 7 // 6)
-    cdef uint64_t ahead = (places - needed) >> 1, even = places - needed - ahead
+    cdef uint64_t i, counted = 0, given = 0, needed = min(homes, keys * 7 // 6)
+    cdef uint64_t ahead = (homes - needed) >> 1, even = homes - needed - ahead
     cdef uint64_t expected = <uint64_t>max(counts[front], counts[front - (front > 0)]) * 7 // 6
     bins[0] = 0
     for i in range(<uint64_t>BINS):
@@ -284,10 +305,10 @@ cdef inline uint64_t crowds_bytes(uint64_t count, bint skewed) noexcept nogil:
     return sizeof(Crowds) + count * sizeof(Crowd) + skewed * (BINS + 1) * sizeof(uint32_t)
 
 cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? NULL:
-    """Plan the homes of a table's keys; NULL if evenly spread homes will do."""
+    """Plan the homes of a table's keys. Returns NULL if evenly spread homes are good enough."""
     cdef uint32_t counts[BINS]
     cdef uint64_t i, keys = 0
-    cdef Crowds* made
+    cdef Crowds* plan
     cdef Crowd* crowds
     memset(counts, 0, sizeof(counts))
     cdef Py_ssize_t count = find_crowds(table, capacity, NULL, counts)
@@ -296,83 +317,83 @@ cdef inline Crowds* make_crowds(const Table* table, uint64_t capacity) except? N
     cdef bint skewed = keys > SKEW_MIN and is_skewed(table, capacity, counts, keys)
     if count == 0 and not skewed:
         return NULL
-    made = <Crowds*>malloc(crowds_bytes(count, skewed))
-    if made == NULL:
+    plan = <Crowds*>malloc(crowds_bytes(count, skewed))
+    if plan == NULL:
         raise MemoryError()
-    crowds = <Crowd*>(made + 1)
-    made.count, made.places, made.bins = <uint32_t>count, 0, NULL
+    crowds = <Crowd*>(plan + 1)
+    plan.count, plan.places, plan.bins = <uint32_t>count, 0, NULL
     if count:
         find_crowds(table, capacity, crowds, NULL)
-        made.places = crowds[count - 1].before + crowds[count - 1].places
+        plan.places = crowds[count - 1].before + crowds[count - 1].places
     if skewed:
-        made.bins = <uint32_t*>(crowds + count)
-        fill_bins(made.bins, counts, keys, capacity - made.places, table.front)
-    return made
+        plan.bins = <uint32_t*>(crowds + count)
+        fill_bins(plan.bins, counts, keys, capacity - plan.places, table.front)
+    return plan
 
 cdef inline int64_t rebuild(Table* table, uint64_t capacity, uint64_t tail, bint crowded) except -1:
     """Move a table to a new allocation, with a tail as long as needed. Returns the sum of the keys' distances."""
-    cdef uint64_t place, own, target, distance
+    cdef uint64_t index, home_slot, target, distance
     cdef Slot* slots
-    cdef Table made
+    cdef Table resized
     if capacity > 0xf0000000u:
         raise MemoryError("a partition has too many keys")
-    made.crowds = make_crowds(table, capacity) if crowded else NULL
-    made.pushed = made.uneven = 0
+    resized.crowds = make_crowds(table, capacity) if crowded else NULL
+    resized.pushed = resized.uneven = 0
     while True:
         slots = <Slot*>calloc(table_bytes(capacity + tail), 1)
         if slots == NULL:
-            free(made.crowds)
+            free(resized.crowds)
             raise MemoryError()
-        made.slots = slots
-        made.distances = <uint8_t*>(slots + capacity + tail)
-        made.bits, made.front = table.bits, table.front
-        made.capacity = <uint32_t>capacity
-        made.allocated = <uint32_t>(capacity + tail)
+        resized.slots = slots
+        resized.distances = <uint8_t*>(slots + capacity + tail)
+        resized.bits, resized.front = table.bits, table.front
+        resized.capacity = <uint32_t>capacity
+        resized.allocated = <uint32_t>(capacity + tail)
         target = distance = 0
-        for place in range(table.allocated):
-            if table.slots[place].meta:
-                own = home(&made, table.slots[place].high, table.slots[place].low)
-                target = max(target, own)
-                if target >= made.allocated - 1:
+        for index in range(table.allocated):
+            if table.slots[index].meta:
+                home_slot = home(&resized, table.slots[index].high, table.slots[index].low)
+                target = max(target, home_slot)
+                if target >= resized.allocated - 1:
                     break
-                slots[target] = table.slots[place]
-                note_distance(&made, own, target)
-                distance += target - own
+                slots[target] = table.slots[index]
+                note_distance(&resized, home_slot, target)
+                distance += target - home_slot
                 target += 1
         else:
             break
         free(slots)
         tail += tail
-    made.used = table.used
-    if distance <= <uint64_t>made.used * NOTED_ABOVE:
-        made.distances = NULL
+    resized.used = table.used
+    if distance <= <uint64_t>resized.used * NOTED_ABOVE:
+        resized.distances = NULL
     free(table.slots)
     free(table.crowds)
-    table[0] = made
+    table[0] = resized
     return distance
 
 cdef inline bint try_resize(Table* table, uint64_t capacity, uint64_t distance_max) except -1:
     """Rebuild a table with another capacity, unless the sum of the keys' distances would exceed `distance_max`."""
-    cdef uint64_t place, own, target = 0, distance = 0
-    cdef Table made = table[0]
-    made.capacity = <uint32_t>capacity
-    made.crowds = make_crowds(table, capacity)
-    for place in range(table.allocated):
-        if table.slots[place].meta:
-            own = home(&made, table.slots[place].high, table.slots[place].low)
-            target = max(target, own)
-            distance += target - own
+    cdef uint64_t index, home_slot, target = 0, distance = 0
+    cdef Table resized = table[0]
+    resized.capacity = <uint32_t>capacity
+    resized.crowds = make_crowds(table, capacity)
+    for index in range(table.allocated):
+        if table.slots[index].meta:
+            home_slot = home(&resized, table.slots[index].high, table.slots[index].low)
+            target = max(target, home_slot)
+            distance += target - home_slot
             target += 1
-    free(made.crowds)
+    free(resized.crowds)
     if distance <= distance_max:
         rebuild(table, capacity, max(target, capacity) - capacity + 4 + (capacity >> 6), True)
     return distance <= distance_max
 
 cdef inline uint64_t shrink_table(Table* table) except? 0:
-    """Make a table smaller if a quarter of it is empty; returns the number of slots that were looked at.
+    """Shrink a table if a quarter of it is empty, and return the number of slots examined.
 
-    A walk that removes the keys of a large crowd in order leaves the rest at one end. In a smaller table they
-    would form one long run, so such a table waits.
+    A scan that removes the keys of a large crowd in order leaves the rest at one end. In a smaller table they
+    would form one long probe run, so such a table is not shrunk yet.
     """
     cdef uint64_t looked = table.allocated, capacity = max(<uint64_t>CAPACITY_MIN, <uint64_t>table.used * 6 // 5)
     if table.capacity <= 2 * CAPACITY_MIN or <uint64_t>table.used * 4 >= <uint64_t>table.capacity * 3:
@@ -384,13 +405,13 @@ cdef inline uint64_t shrink_table(Table* table) except? 0:
     return looked
 
 cdef inline int spread(Table* table) except -1:
-    """Rebuild a table whose insertions move many slots. Grown crowds and bins get more slots."""
-    cdef uint64_t roomy = <uint64_t>table.used * 7 // 5
+    """Rebuild a table whose insertions shift many slots, so that grown crowds and bins get more homes."""
+    cdef uint64_t wanted = <uint64_t>table.used * 7 // 5
     cdef uint64_t distance = rebuild(table, table.capacity, table.allocated - table.capacity, True)
     if table.crowds != NULL and table.crowds.bins != NULL:
-        # Nobody knows in which bins the next keys arrive, so a skewed table needs more free slots.
-        if table.capacity < roomy - (roomy >> 4):
-            rebuild(table, roomy, 4 + (roomy >> 6), True)
+        # The next keys may arrive in any bin, so a skewed table needs more free slots.
+        if table.capacity < wanted - (wanted >> 4):
+            rebuild(table, wanted, 4 + (wanted >> 6), True)
         table.uneven = table.used
     elif table.distances != NULL:
         # One end of a crowd overflows if keys arrive while a walk empties the other end. Growth then cuts the
@@ -400,7 +421,7 @@ cdef inline int spread(Table* table) except -1:
 
 cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
     """Open an empty slot for a new digest, in digest order. The caller fills the slot and counts it."""
-    cdef uint64_t place, gap
+    cdef uint64_t index, gap
     # A table grows by an eighth when it is nine tenths full. So a key takes 36 to 41 bytes.
     if (<uint64_t>table.used + 1) * 10 > <uint64_t>table.capacity * 9:
         table.front = <uint16_t>scaled(high, table.bits, BINS)
@@ -414,8 +435,8 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
             if table.used >= table.capacity:
                 raise
     while True:
-        place = seek(table, high, low)
-        gap = place
+        index = seek(table, high, low)
+        gap = index
         while table.slots[gap].meta:
             gap += 1
         if table.pushed > table.allocated >> 1:
@@ -429,23 +450,23 @@ cdef inline Slot* insert(Table* table, uint64_t high, uint64_t low) except NULL:
             break
         else:
             rebuild(table, table.capacity, 2 * (table.allocated - table.capacity) + 4, table.crowds != NULL)
-    memmove(&table.slots[place + 1], &table.slots[place], (gap - place) * sizeof(Slot))
+    memmove(&table.slots[index + 1], &table.slots[index], (gap - index) * sizeof(Slot))
     table.used += 1
-    table.pushed += <uint32_t>((gap - place) >> 4)
-    return &table.slots[place]
+    table.pushed += <uint32_t>((gap - index) >> 4)
+    return &table.slots[index]
 
-cdef inline void close_gap(Table* table, uint64_t place, uint64_t count) noexcept nogil:
-    """Empty some neighbouring slots, and move those behind them back towards their homes."""
-    cdef uint64_t own, source = place + count
+cdef inline void close_gap(Table* table, uint64_t index, uint64_t count) noexcept nogil:
+    """Empty `count` adjacent slots, and shift the following keys back towards their homes."""
+    cdef uint64_t home_slot, source = index + count
     table.used -= <uint32_t>count
     while table.slots[source].meta:
-        own = home(table, table.slots[source].high, table.slots[source].low)
-        if own >= source:
+        home_slot = home(table, table.slots[source].high, table.slots[source].low)
+        if home_slot >= source:
             break
-        if own > place:
-            memset(&table.slots[place], 0, (own - place) * sizeof(Slot))
-            place = own
-        table.slots[place] = table.slots[source]
-        place += 1
+        if home_slot > index:
+            memset(&table.slots[index], 0, (home_slot - index) * sizeof(Slot))
+            index = home_slot
+        table.slots[index] = table.slots[source]
+        index += 1
         source += 1
-    memset(&table.slots[place], 0, (source - place) * sizeof(Slot))
+    memset(&table.slots[index], 0, (source - index) * sizeof(Slot))

@@ -1,4 +1,5 @@
-# Read-only maps of files, as objects with the buffer protocol, their pages in the page cache, and writes to these files.
+# Read-only memory maps of files, queries and prefetches of their pages in the page cache, and writes to these
+# files. They are documented in sadik/kernels/reference/mapping.py.
 
 from cpython.buffer cimport PyBuffer_FillInfo
 from cpython.exc cimport PyErr_CheckSignals, PyErr_SetFromErrno
@@ -58,17 +59,18 @@ cdef class Mapping:
 def map_file(int fd, Py_ssize_t length):
     if length < 1:
         raise ValueError(f"cannot map {length} bytes")
-    cdef Mapping made = Mapping.__new__(Mapping)
+    cdef Mapping mapping = Mapping.__new__(Mapping)
     cdef void* address
     with nogil:
         address = mmap(NULL, length, PROT_READ, MAP_SHARED, fd, 0)
     if address == MAP_FAILED:
         PyErr_SetFromErrno(OSError)
-    made.address = address
-    made.length = length
-    # Reads are of single records: reading ahead around each would fetch 32 pages from disk for one. Advice only.
+    mapping.address = address
+    mapping.length = length
+    # Reads fetch single records, so read-ahead would load 32 pages from disk for each one. This is only
+    # advice, so a failure is ignored.
     madvise(address, length, MADV_RANDOM)
-    return made
+    return mapping
 
 
 def cached_blocks(view):
@@ -109,7 +111,7 @@ def load(views, bint waits):
 
 
 cdef void request(const Py_buffer* span) noexcept nogil:
-    """Start to read a span from the disk, in pieces, because the system cuts a request to its read-ahead size."""
+    """Start reading a span from disk, in pieces, because the OS limits a request to its read-ahead size."""
     cdef size_t at = <size_t>span.buf // PAGE * PAGE, stop = <size_t>span.buf + span.len
     while at < stop:
         madvise(<void*>at, min(stop - at, <size_t>READ_AHEAD), MADV_WILLNEED)

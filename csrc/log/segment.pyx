@@ -1,4 +1,5 @@
-# Bytes of segments; the reference kernel is the contract, record.h the layout.
+# The native record codec of the log engine. It is documented in sadik/kernels/reference/segment.py, and
+# record.h defines the layout of a record.
 
 from cython cimport final
 from cpython.buffer cimport PyBuffer_Release
@@ -317,21 +318,21 @@ cdef class Codec:
         cdef Py_buffer view
         cdef record_header header
         cdef const uint8_t* record
-        cdef uint64_t room
+        cdef uint64_t available
         cdef uint32_t name_length
         acquire(data, &view, 0, "data")
         try:
             if offset < base or offset - base > <uint64_t>view.len:
                 raise ValueError(f"offset {offset} is outside of the data at {base}")
-            room = view.len - (offset - base)
+            available = view.len - (offset - base)
             record = <const uint8_t*>view.buf + (offset - base)
-            if room < RECORD_HEADER:
-                raise CorruptRecord(f"no record at offset {offset}: {room} bytes are no header")
+            if available < RECORD_HEADER:
+                raise CorruptRecord(f"no record at offset {offset}: {available} bytes are no header")
             memcpy(&header, record, RECORD_HEADER)
             if not record_header_valid(&self.salt, offset, &header):
                 raise CorruptRecord(f"no record at offset {offset}: its header fails the check")
             name_length = record_name_length(&header)
-            if record_bytes(&header) > room or header.body_crc != record_body_crc(
+            if record_bytes(&header) > available or header.body_crc != record_body_crc(
                     record + RECORD_HEADER, name_length, record + RECORD_HEADER + name_length, header.value_length):
                 raise CorruptRecord(f"the record at offset {offset} fails its check")
             return Record(
@@ -385,7 +386,7 @@ cdef class Codec:
                 raise CorruptRecord(f"the record at offset {lines[i].offset} fails its check")
             record_seal(&self.salt, offset + at, &header)
             memcpy(target + at, &header, RECORD_HEADER)
-            # The body keeps its own CRC, so damage on the way here stays visible in the copy.
+            # The body keeps its original CRC, so any corruption remains detectable in the copy.
             memcpy(target + at + RECORD_HEADER, record + RECORD_HEADER, lines[i].length - RECORD_HEADER)
             at += lines[i].length
             copied += 1

@@ -1,11 +1,11 @@
-# Merkle trees of partitions; the contract is sadik/kernels/reference/merkle.py.
+# Native Merkle trees for anti-entropy. They are documented in sadik/kernels/reference/merkle.py.
 #
-# Leaves are one uint64 array. Inner nodes of all levels lie in one array, the root first, with a stale byte
-# each. A stale node has only stale ancestors: so marking stops at the first stale node, and a refresh finds
-# its work by walking down stale nodes only.
+# The leaves are one uint64 array. The inner nodes of all levels lie in one array, the root first, and each
+# has a `stale` byte that is set while its hash is out of date. Invariant: all ancestors of a stale node are
+# stale. So marking stops at the first stale node, and a refresh descends only into stale nodes.
 #
-# A forest holds the tree of each partition. It counts every write of the node, so it changes the fields of its trees
-# directly.
+# A forest holds the tree of each partition. Every write of the node updates it, so it accesses the fields of
+# its trees directly.
 
 from cython cimport final
 from cpython.buffer cimport PyBuffer_Release
@@ -268,7 +268,7 @@ cdef class Tree:
         return self.hashes + NODE * (self.start[level] + index)
 
     cdef inline uint8_t* block(self, int level, Py_ssize_t index) noexcept:
-        """The children of a node, which lie side by side."""
+        """The first child of a node. The children are contiguous."""
         return self.node(level + 1, index << (self.level_bits[level + 1] - self.level_bits[level]))
 
     @final
@@ -288,14 +288,14 @@ cdef class Tree:
             level -= 1
 
     cdef void change_many(
-        self, Py_ssize_t count, const uint8_t* digests, const uint8_t* olds, const uint8_t* news
+        self, Py_ssize_t count, const uint8_t* digests, const uint8_t* old_prints, const uint8_t* new_prints
     ) noexcept:
         cdef Py_ssize_t index
         cdef uint64_t old = 0, new
         for index in range(count):
-            memcpy(&new, news + LEAF * index, LEAF)
-            if olds != NULL:
-                memcpy(&old, olds + LEAF * index, LEAF)
+            memcpy(&new, new_prints + LEAF * index, LEAF)
+            if old_prints != NULL:
+                memcpy(&old, old_prints + LEAF * index, LEAF)
             self.change(leaf_number(digests + DIGEST * index, self.skip, self.bits), old, new)
 
     cdef void refresh(self, int level, Py_ssize_t index) noexcept:
@@ -317,12 +317,12 @@ cdef class Tree:
         cdef Py_ssize_t size = self.node_bytes(level + 1), found = 0, index, child
         cdef int fan_bits = self.level_bits[level + 1] - self.level_bits[level]
         cdef uint32_t node
-        cdef const uint8_t* ours
+        cdef const uint8_t* local
         for index in range(nodes.len // 4):
             memcpy(&node, <const char*>nodes.buf + 4 * index, 4)
-            ours = self.block(level, node)
+            local = self.block(level, node)
             for child in range(<Py_ssize_t>1 << fan_bits):
-                if memcmp(ours + child * size, theirs, size):
+                if memcmp(local + child * size, theirs, size):
                     if out != NULL:
                         put_uint32(out + 4 * found, (node << fan_bits) + <uint32_t>child)
                     found += 1
@@ -330,7 +330,7 @@ cdef class Tree:
         return found
 
     cdef Py_ssize_t walk(self, Tree other, int level, Py_ssize_t index, char* out, Py_ssize_t found) noexcept:
-        """Differing leaves below a node, counted on from `found`, and written to `out` unless it is NULL."""
+        """Add the differing leaves below a node to `found`, and write them to `out` unless it is NULL."""
         cdef Py_ssize_t child, first, last
         if memcmp(self.node(level, index), other.node(level, index), self.node_bytes(level)) == 0:
             return found
@@ -442,7 +442,7 @@ cdef class Forest:
         return 0
 
     cdef inline Py_ssize_t partition_of(self, uint64_t high) noexcept:
-        # In two shifts: one of 64 bits is undefined.
+        # This takes two shifts, because a shift by 64 bits is undefined.
         return <Py_ssize_t>((high >> 1) >> (63 - self.partition_bit_count))
 
     cdef int count_many(

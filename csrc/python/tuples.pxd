@@ -10,16 +10,16 @@ cdef extern from "Python.h":
 
 
 cdef inline tuple fields_of(object source):
-    """A named tuple as a plain one. Indexing a named tuple looks up `__getitem__`, which is ten times slower."""
+    """View a named tuple as a `tuple`, which avoids a ten times slower `__getitem__` per index."""
     return <tuple>source if PyTuple_Check(source) else tuple(source)
 
 
 cdef inline object named_tuple(object kind, tuple fields):
     """Make a named tuple without its constructor, which is Python code."""
     cdef Py_ssize_t i
-    made = PyType_GenericAlloc(<PyTypeObject*>kind, len(fields))
+    result = PyType_GenericAlloc(<PyTypeObject*>kind, len(fields))
     for i in range(len(fields)):
         # The tuple steals this reference.
         Py_INCREF(fields[i])
-        PyTuple_SET_ITEM(made, i, fields[i])
-    return made
+        PyTuple_SET_ITEM(result, i, fields[i])
+    return result

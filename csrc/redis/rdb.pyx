@@ -1,4 +1,4 @@
-# The loops over the bytes of Redis' RDB format. Contract in sadik/kernels/reference/rdb.py.
+# Native decoders for Redis' RDB format, documented in sadik/kernels/reference/rdb.py.
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -10,7 +10,7 @@ from version_set cimport load64
 
 cdef str BAD_LISTPACK = "a listpack is damaged"
 
-# tables[n][byte] is the CRC of a byte with n zero bytes behind it.
+# tables[n][byte] is the CRC of a byte followed by n zero bytes.
 cdef uint64_t tables[8][256]
 
 
@@ -44,8 +44,8 @@ def crc64(bytes data not None, uint64_t crc=0):
     return crc
 
 
-cdef Py_ssize_t expand(const uint8_t* text, Py_ssize_t size, char* made) noexcept nogil:
-    """The expanded length, or -1 for damaged input. Without `made` it only measures."""
+cdef Py_ssize_t expand(const uint8_t* text, Py_ssize_t size, char* expanded) noexcept nogil:
+    """Decompress LZF into `expanded` unless that is NULL. Returns the length, or -1 for bad input."""
     cdef Py_ssize_t at = 0, done = 0, first, stop, count, distance, i
     while at < size:
         first = text[at]
@@ -54,17 +54,17 @@ cdef Py_ssize_t expand(const uint8_t* text, Py_ssize_t size, char* made) noexcep
             return -1
         if first < 32:
             count = first + 1
-            if made != NULL:
-                memcpy(made + done, text + at + 1, count)
+            if expanded != NULL:
+                memcpy(expanded + done, text + at + 1, count)
         else:
             count = (first >> 5) + 2 + (text[at + 1] if first >= 224 else 0)
             distance = ((first & 31) << 8 | text[stop - 1]) + 1
             if distance > done:
                 return -1
-            if made != NULL:
+            if expanded != NULL:
                 # A run may repeat its own bytes.
                 for i in range(done, done + count):
-                    made[i] = made[i - distance]
+                    expanded[i] = expanded[i - distance]
         at = stop
         done += count
     return done
@@ -73,9 +73,9 @@ cdef Py_ssize_t expand(const uint8_t* text, Py_ssize_t size, char* made) noexcep
 def lzf_expand(bytes packed not None, Py_ssize_t length):
     if length < 0 or expand(packed, len(packed), NULL) != length:
         raise ValueError("a compressed string is damaged")
-    made = PyBytes_FromStringAndSize(NULL, length)
-    expand(packed, len(packed), PyBytes_AS_STRING(made))
-    return made
+    expanded = PyBytes_FromStringAndSize(NULL, length)
+    expand(packed, len(packed), PyBytes_AS_STRING(expanded))
+    return expanded
 
 
 @cython.overflowcheck(False)

@@ -1,4 +1,8 @@
-# Replies to fast-path commands, from the columns of a batch. Inline, for resp.pyx.
+# Inline encoders of the replies to fast-path commands, from the columns of a batch, for resp.pyx.
+#
+# A *run* is the consecutive operations of one client. `measure_run` validates a run and computes the length
+# of its replies, and `write_run` then writes them. The `*_reply` functions return the reply's length, and
+# only measure if `out` is NULL.
 
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
@@ -16,7 +20,7 @@ from sadik.kernels.native.batch cimport (
 from version_set cimport load16, load32, load64
 
 cdef enum:
-    NO_REPLY = -1       # an operation was not done, so the kernel cannot reply
+    NO_REPLY = -1       # an operation did not complete, so the kernel cannot reply
     OUT_OF_BOUNDS = -2
     SIBLING_BYTES = 31  # the fields of a sibling in the answer of a CONTEXT_GET
 
@@ -80,7 +84,7 @@ cdef inline Py_ssize_t bulk_reply(Text value, Py_ssize_t length, unsigned char* 
 
 
 cdef inline Py_ssize_t number_reply(unsigned char mark, int64_t number, unsigned char* out) noexcept nogil:
-    """A line with a number."""
+    """Encode a marker, a decimal number and CRLF."""
     cdef bint negative = number < 0
     cdef uint64_t size = 0 - <uint64_t>number if negative else <uint64_t>number
     cdef int count = digits(size)
@@ -131,7 +135,7 @@ cdef inline Py_ssize_t siblings_reply(Text answer, Py_ssize_t length, unsigned c
 
 
 cdef inline Py_ssize_t line_reply(unsigned char mark, const Answers* batch, Py_ssize_t i, unsigned char* out) noexcept nogil:
-    """A line with the text of a number that an operation has found."""
+    """Encode a marker, the number that operation i returned as text, and CRLF."""
     cdef Py_ssize_t size = batch.lengths[i] if batch.status[i] == OK_STATUS else 0
     if out != NULL:
         out[0] = mark
@@ -141,7 +145,7 @@ cdef inline Py_ssize_t line_reply(unsigned char mark, const Answers* batch, Py_s
 
 
 cdef inline Py_ssize_t range_of(const Answers* batch, Py_ssize_t i, int64_t* span) noexcept nogil:
-    """The range that stands behind the name of an operation."""
+    """Read the (start, end) of a GETRANGE, which are stored right after the operation's name."""
     if batch.name_starts[i] < 0 or batch.name_lengths[i] < 0 or (
         batch.name_starts[i] > batch.data_length - batch.name_lengths[i] - 16
     ):
@@ -184,10 +188,13 @@ cdef inline int64_t time_left(int reply, int64_t expires_at_ms, int64_t now_ms) 
 
 
 cdef inline Py_ssize_t check_answers(const Answers* batch, int row, Py_ssize_t first, Py_ssize_t stop) noexcept nogil:
-    """Check a command's operations; returns 0, OUT_OF_BOUNDS, or NO_REPLY for an undone or foreign operation."""
+    """Check a command's operations. Returns 0, OUT_OF_BOUNDS, or NO_REPLY.
+
+    NO_REPLY means that an operation did not complete, or is not of the kind that the command uses.
+    """
     cdef Py_ssize_t i
     cdef int wanted
-    # A part of a command on elements begins behind its KEY.
+    # A partial command on elements starts after its KEY and MAKE.
     cdef Py_ssize_t skipped = 0 if batch.kinds[first] == KEY_KIND else leading_of(row)
     if stop - first < operations_of(row) + leading_of(row) - skipped:
         return NO_REPLY
@@ -208,7 +215,7 @@ cdef inline Py_ssize_t check_answers(const Answers* batch, int row, Py_ssize_t f
 cdef inline Py_ssize_t put_reply(
     const Answers* batch, int row, Py_ssize_t first, Py_ssize_t stop, unsigned char* out
 ) noexcept nogil:
-    """Write the reply to a command with these operations, which are checked; its length. `out=NULL` only measures."""
+    """Encode the reply to one command, whose operations have passed `check_answers`."""
     cdef int reply = FAST_ROWS[row].reply
     cdef Py_ssize_t i, size, total
     cdef int64_t found[2]
@@ -250,7 +257,8 @@ cdef inline Py_ssize_t put_reply(
             if reply == AS_COUNT:
                 total += batch.status[i] == OK_STATUS
             elif (i - first) % 2:
-                # There was a value here, or at other replicas.
+                # A key counts as deleted if the DELETE found a value here, or the LOOK found one on any
+                # replica.
                 total += batch.status[i] == OK_STATUS or batch.status[i - 1] == OK_STATUS
         return number_reply(c':', total, out)
     if reply == AS_TYPE:
@@ -273,22 +281,22 @@ cdef inline Py_ssize_t command_stop(const Answers* batch, Py_ssize_t i, Py_ssize
 
 cdef inline Py_ssize_t measure_run(const Answers* batch, Py_ssize_t i, Py_ssize_t stop) noexcept nogil:
     """The length of a run's replies, or NO_REPLY or OUT_OF_BOUNDS."""
-    cdef Py_ssize_t total = 0, size, behind
+    cdef Py_ssize_t total = 0, size, command_end
     cdef int row
     while i < stop:
         row = batch.commands[i] & 255
         if row >= ROWS or batch.commands[i] < 0:
             return NO_REPLY
-        behind = command_stop(batch, i, stop)
-        size = check_answers(batch, row, i, behind)
+        command_end = command_stop(batch, i, stop)
+        size = check_answers(batch, row, i, command_end)
         if size == 0:
-            size = put_reply(batch, row, i, behind, NULL)
+            size = put_reply(batch, row, i, command_end, NULL)
         if size < 0:
             return size
         if size > INT64_MAX // 2 - total:
             return OUT_OF_BOUNDS
         total += size
-        i = behind
+        i = command_end
     return total
 
 
@@ -296,22 +304,22 @@ cdef inline Py_ssize_t write_run(
     const Answers* batch, Py_ssize_t i, Py_ssize_t stop, unsigned char* out, Counts* counts
 ) noexcept nogil:
     """Write the replies to a measured run, and update the statistics; returns the number of commands."""
-    cdef Py_ssize_t behind, j, commands = 0
+    cdef Py_ssize_t command_end, j, commands = 0
     cdef int row
     cdef bint is_hit
     while i < stop:
         row = batch.commands[i] & 255
-        behind = command_stop(batch, i, stop)
-        out += put_reply(batch, row, i, behind, out)
+        command_end = command_stop(batch, i, stop)
+        out += put_reply(batch, row, i, command_end, out)
         counts.commands[row] += 1
         if not FAST_ROWS[row].kind & WRITE_BITS:
             # A read of elements is one lookup of their key.
-            for j in range(i, i + 1 if FAST_ROWS[row].element else behind):
+            for j in range(i, i + 1 if FAST_ROWS[row].element else command_end):
                 is_hit = batch.status[j] == OK_STATUS and (
                     batch.kinds[j] != CONTEXT_GET_KIND or load16(batch.values + batch.starts[j] + 2) != 0
                 )
                 counts.hits += is_hit
                 counts.misses += not is_hit
         commands += 1
-        i = behind
+        i = command_end
     return commands

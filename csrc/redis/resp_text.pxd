@@ -1,4 +1,4 @@
-# The text of requests: numbers and words as Redis reads them. Inline, for resp.pyx.
+# Inline parsers for the numbers and words of requests, with Redis' exact rules, for resp.pyx.
 
 from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 
@@ -62,7 +62,7 @@ cdef inline Text short_number(Text text, Text end, Py_ssize_t* value) noexcept n
     cdef int digit, number
     if span(text, end) < 3:
         return NULL
-    # The CR must stand at or before `stop`: after nine digits at most, with one more byte behind it.
+    # The CR must be at or before `stop`: after at most nine digits, and followed by one more byte.
     stop = end - 2 if span(text, end) < 11 else text + 9
     number = <int>text[0] - 48
     if not 0 <= number <= 9:
@@ -91,7 +91,10 @@ cdef inline int hex_digit(unsigned char c) noexcept nogil:
 
 
 cdef inline Py_ssize_t next_word(Text line, Py_ssize_t length, Py_ssize_t* position, unsigned char* word) noexcept nogil:
-    """Write the next word of an inline command to `word`; gives its length, -1 at the end of the line, -2 for unbalanced quotes."""
+    """Write the next word of an inline command to `word`.
+
+    Returns its length, -1 at the end of the line, or -2 for unbalanced quotes.
+    """
     cdef Py_ssize_t i = position[0], size = 0
     cdef unsigned char c, quote = 0
     while i < length and is_space(line[i]):

@@ -1,8 +1,9 @@
-# The columns of a batch: allocation, growth, the order of operations on one address, and their buckets. The contract is
-# sadik/kernels/reference/batch.py. Kernels that work on a batch cimport the class.
+# The native `Batch`: allocates and grows the columns, chains the operations on each address, and finds their
+# buckets. It is documented in sadik/kernels/reference/batch.py. Kernels that work on a batch cimport the
+# class.
 #
-# Columns are bytearrays, so that engines and tests take them as buffers. Python code could resize one: every kernel calls
-# `check` first, and takes the pointers after it.
+# Columns are bytearrays, so that engines and tests can use them as buffers. Python code could resize one, so
+# every kernel calls `check` first, and takes its pointers only afterwards.
 
 from cpython.bytearray cimport (
     PyByteArray_AS_STRING,
@@ -32,7 +33,7 @@ cdef enum:
     ROOM_MIN = 4
     BYTES_MIN = 256             # Python's own allocator serves up to 512 bytes
     SLOTS_ON_STACK = 4096       # 16 KiB
-    BYTES_HINT_MAX = 0x100000   # a huge value is no reason to expect more of them
+    BYTES_HINT_MAX = 0x100000   # caps `bytes_hint`, so one huge value does not inflate later batches
     SPARE_BYTES_MAX = 64        # the longest column of ROOM_MIN operations
     SPARES_MAX = 31             # of each length
 
@@ -40,7 +41,8 @@ cdef enum:
 cdef Py_ssize_t room_hint = ROOM_MIN
 cdef Py_ssize_t bytes_hint = BYTES_MIN
 
-# Short columns of ended batches, by their length. A lone request would otherwise allocate about 50 blocks on each replica.
+# Free lists of the short columns of released batches, by length. Without them, a single request would
+# allocate about 50 blocks on each replica.
 cdef struct Spares:
     Py_ssize_t count
     PyObject* columns[SPARES_MAX]
@@ -49,7 +51,7 @@ cdef Spares spares[SPARE_BYTES_MAX + 1]
 
 
 cdef bytearray column(Py_ssize_t size):
-    """A column with any content."""
+    """Return an uninitialised column, from a free list if possible."""
     if <size_t>size > SPARE_BYTES_MAX or not spares[size].count:
         return PyByteArray_FromStringAndSize(NULL, size)
     spares[size].count -= 1
@@ -58,21 +60,21 @@ cdef bytearray column(Py_ssize_t size):
     return spare
 
 
-cdef void keep_spare(PyObject* ended) noexcept:
+cdef void keep_spare(PyObject* released) noexcept:
     """Keep a short column for a later batch, if only its own batch refers to it."""
-    if ended == <PyObject*>None or ended.ob_refcnt != 1:
+    if released == <PyObject*>None or released.ob_refcnt != 1:
         return
-    cdef Py_ssize_t size = PyByteArray_GET_SIZE(<object>ended)
+    cdef Py_ssize_t size = PyByteArray_GET_SIZE(<object>released)
     if size <= SPARE_BYTES_MAX and spares[size].count < SPARES_MAX:
-        Py_INCREF(<object>ended)
-        spares[size].columns[spares[size].count] = ended
+        Py_INCREF(<object>released)
+        spares[size].columns[spares[size].count] = released
         spares[size].count += 1
 
 
 cdef inline bytearray zeros(Py_ssize_t size):
-    cdef bytearray made = column(size)
-    memset(PyByteArray_AS_STRING(made), 0, size)
-    return made
+    cdef bytearray result = column(size)
+    memset(PyByteArray_AS_STRING(result), 0, size)
+    return result
 
 
 cdef class Batch:
@@ -92,7 +94,7 @@ cdef class Batch:
         self.data = column(min(bytes_hint, self.bytes_max))
 
     def __dealloc__(self):
-        cdef PyObject* ended
+        cdef PyObject* released
         cdef PyObject* columns[23]
         columns[:] = [
             <PyObject*>self.kinds, <PyObject*>self.digests, <PyObject*>self.name_starts, <PyObject*>self.name_lengths,
@@ -102,8 +104,8 @@ cdef class Batch:
             <PyObject*>self.value_starts, <PyObject*>self.value_lengths, <PyObject*>self.set_offsets,
             <PyObject*>self.before, <PyObject*>self.after, <PyObject*>self.due, <PyObject*>self.values,
         ]
-        for ended in columns:
-            keep_spare(ended)
+        for released in columns:
+            keep_spare(released)
 
     cdef const uint8_t* text(self) except NULL:
         if PyBytes_CheckExact(self.data):
@@ -125,16 +127,16 @@ cdef class Batch:
 
     cdef uint8_t* reserve(self, Py_ssize_t length) except NULL:
         """Make room for one more operation of `length` bytes. The caller has checked the limits."""
-        cdef Py_ssize_t size, room
+        cdef Py_ssize_t size, capacity
         if self.count == self.room:
-            room = min(2 * self.room, self.operations_max)
-            PyByteArray_Resize(self.kinds, room)
-            PyByteArray_Resize(self.digests, 16 * room)
-            PyByteArray_Resize(self.commands, 4 * room)
+            capacity = min(2 * self.room, self.operations_max)
+            PyByteArray_Resize(self.kinds, capacity)
+            PyByteArray_Resize(self.digests, 16 * capacity)
+            PyByteArray_Resize(self.commands, 4 * capacity)
             for item in (self.name_starts, self.name_lengths, self.payload_starts, self.payload_lengths, self.ttl_ms):
-                PyByteArray_Resize(item, 8 * room)
-            # The capacity changes last, because resizing a column raises while somebody holds a view of it.
-            self.room = room
+                PyByteArray_Resize(item, 8 * capacity)
+            # Update the capacity last, because resizing a column raises while a view of it exists.
+            self.room = capacity
         size = PyByteArray_GET_SIZE(self.data)
         if length > size - self.used:
             PyByteArray_Resize(self.data, min(max(2 * size, self.used + length), self.bytes_max))
@@ -199,20 +201,22 @@ cdef class Batch:
     def of_sets(items, bint merging=False):
         cdef Batch batch = Batch(INT32_MAX, INT64_MAX)
         cdef Py_ssize_t i, total = 0
-        cdef bytes digest, name, one
+        cdef bytes digest, name, encoded
         cdef list sets = []
         cdef uint8_t* out
         cdef int64_t* offsets
-        for digest, name, one in items:
+        for digest, name, encoded in items:
             if len(digest) != 16:
                 raise ValueError("a digest has 16 bytes")
-            out = batch.reserve(len(name) + (len(one) if merging else 0))
+            out = batch.reserve(len(name) + (len(encoded) if merging else 0))
             memcpy(out, PyBytes_AS_STRING(name), len(name))
             if merging:
-                memcpy(out + len(name), PyBytes_AS_STRING(one), len(one))
+                memcpy(out + len(name), PyBytes_AS_STRING(encoded), len(encoded))
             memcpy(PyByteArray_AS_STRING(batch.digests) + 16 * batch.count, PyBytes_AS_STRING(digest), 16)
-            batch.record(MERGE_KIND if merging else SET_KIND, len(name), len(one) if merging else 0, -1, 0)
-            sets.append(one)
+            batch.record(
+                MERGE_KIND if merging else SET_KIND, len(name), len(encoded) if merging else 0, -1, 0
+            )
+            sets.append(encoded)
         batch.link()
         if not merging:
             offsets = <int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
@@ -406,16 +410,16 @@ cdef class Batch:
         cdef Py_buffer view
         cdef Batch other
         cdef Py_ssize_t j, i, chosen
-        cdef const int32_t* places
+        cdef const int32_t* indexes
         cdef int64_t payload
         self.check()
         acquire(index, &view, 0, "index")
         try:
             chosen = view.len // 4
-            places = <const int32_t*>view.buf
+            indexes = <const int32_t*>view.buf
             other = make_batch(chosen, self.data)
             for j in range(chosen):
-                i = places[j]
+                i = indexes[j]
                 if not 0 <= i < self.count:
                     raise IndexError(f"there is no operation {i}")
                 PyByteArray_AS_STRING(other.kinds)[j] = PyByteArray_AS_STRING(self.kinds)[i]
@@ -471,23 +475,23 @@ cdef class Batch:
         self.values = bytearray()
 
     cdef int check_filled(self) except -1:
-        """Raise if somebody has shortened an input column."""
-        cdef Py_ssize_t room = self.room
+        """Raise ValueError if a caller has shortened an input column."""
+        cdef Py_ssize_t capacity = self.room
         if self.kinds is None or (
-            PyByteArray_GET_SIZE(self.kinds) < room
-            or PyByteArray_GET_SIZE(self.digests) < 16 * room
-            or PyByteArray_GET_SIZE(self.name_starts) < 8 * room
-            or PyByteArray_GET_SIZE(self.name_lengths) < 8 * room
-            or PyByteArray_GET_SIZE(self.payload_starts) < 8 * room
-            or PyByteArray_GET_SIZE(self.payload_lengths) < 8 * room
-            or PyByteArray_GET_SIZE(self.ttl_ms) < 8 * room
-            or PyByteArray_GET_SIZE(self.commands) < 4 * room
+            PyByteArray_GET_SIZE(self.kinds) < capacity
+            or PyByteArray_GET_SIZE(self.digests) < 16 * capacity
+            or PyByteArray_GET_SIZE(self.name_starts) < 8 * capacity
+            or PyByteArray_GET_SIZE(self.name_lengths) < 8 * capacity
+            or PyByteArray_GET_SIZE(self.payload_starts) < 8 * capacity
+            or PyByteArray_GET_SIZE(self.payload_lengths) < 8 * capacity
+            or PyByteArray_GET_SIZE(self.ttl_ms) < 8 * capacity
+            or PyByteArray_GET_SIZE(self.commands) < 4 * capacity
         ):
             raise ValueError("a column of the batch was made shorter")
         return 0
 
     cdef int check(self) except -1:
-        """Raise if the batch is not linked, or if somebody has shortened a column."""
+        """Raise ValueError if the batch is not linked, or if a caller has shortened a column."""
         cdef Py_ssize_t count = self.count
         if self.previous is None:
             raise ValueError("the batch is not linked yet")
@@ -513,7 +517,7 @@ cdef class Batch:
 
 
 cdef inline bint is_address(const uint8_t* name, Py_ssize_t length) noexcept nogil:
-    """True for a name that begins with ``bucket length | bucket | key length, 2 bytes | key``; more is an element's."""
+    """Whether a name begins with ``bucket length | bucket | key length, 2 bytes | key``."""
     return length >= 3 and length >= 3 + <Py_ssize_t>name[0] and length >= own_bytes(name)
 
 
@@ -531,9 +535,10 @@ cdef inline void copy_item(bytearray out, Py_ssize_t j, bytearray source, Py_ssi
 
 
 cdef Batch make_batch(Py_ssize_t count, object data):
-    """A batch of so many operations on names and payloads that stand in `data`; the caller fills its columns.
+    """Create a batch of `count` operations whose names and payloads are in `data`.
 
-    Nothing can be added: `data` is another's."""
+    The caller fills the columns. Nothing can be appended, because `data` is shared.
+    """
     cdef Batch batch = Batch.__new__(Batch)
     batch.operations_max = count
     batch.allocate(count)
@@ -547,13 +552,16 @@ cdef void find_links(
     Py_ssize_t count, const uint8_t* kinds, const uint8_t* digests, int32_t* previous, int32_t* latest, int32_t* table,
     int slot_bits
 ) noexcept nogil:
-    """Linear probing in 2**slot_bits slots of two numbers: an operation on the slot's address, and its latest write, or -1."""
+    """Fill `previous` and `latest`, using `table` as a hash table of addresses with linear probing.
+
+    Each of its 2**slot_bits slots holds two indexes: an operation on the address, and its latest write or -1.
+    """
     cdef Py_ssize_t i, slot, mask = (<Py_ssize_t>1 << slot_bits) - 1
     cdef uint64_t factor = slot_factor(table, previous)
     cdef uint64_t low
     cdef int32_t found
     for i in range(count):
-        # The high half is the ring token: the keys of one partition share its first bits.
+        # Hash the low half. The high half is the ring token, whose first bits are equal within a partition.
         memcpy(&low, digests + 16 * i + 8, 8)
         slot = slot_of(low, factor, 64 - slot_bits)
         while True:

@@ -1,5 +1,5 @@
-# Keys in the order of their deadlines: a binary heap of 24 bytes a key. The contract is
-# sadik/kernels/reference/deadlines.py.
+# The native expiry queue: a binary min-heap of 24 bytes per key, whose allocated capacity is `room`. It is
+# documented in sadik/kernels/reference/deadlines.py.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t
@@ -96,15 +96,15 @@ cdef class Deadlines:
 
     def take(self, int64_t until_ms, Py_ssize_t count):
         cdef Py_ssize_t taken = 0
-        cdef bytes found
+        cdef bytes expired
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
         count = min(count, self.count)
-        found = PyBytes_FromStringAndSize(NULL, 16 * count)
+        expired = PyBytes_FromStringAndSize(NULL, 16 * count)
         while taken < count and self.items[0].due <= until_ms:
-            memcpy(PyBytes_AS_STRING(found) + 16 * taken, self.items[0].digest, 16)
+            memcpy(PyBytes_AS_STRING(expired) + 16 * taken, self.items[0].digest, 16)
             taken += 1
             self.drop_first()
         if self.count < self.room // 2 and self.room > ROOM_MIN:
             self.resize(max(<Py_ssize_t>ROOM_MIN, self.room - self.room // 4))
-        return found if taken == count else found[:16 * taken]
+        return expired if taken == count else expired[:16 * taken]

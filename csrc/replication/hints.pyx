@@ -1,5 +1,5 @@
-# Hints that name only a key: computes their digests, finds the new ones of a batch, and encodes them. The contract is
-# sadik/kernels/reference/hints.py.
+# Native loops for key-only hints: compute their storage digests (`places`), find the keys of a batch that
+# have no hint yet, and encode those. They are documented in sadik/kernels/reference/hints.py.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
@@ -34,7 +34,7 @@ def places(Py_ssize_t count, digests, owner_hash):
     cdef Py_ssize_t i
     cdef const uint8_t* key
     cdef const uint8_t* mixed
-    cdef uint8_t* place
+    cdef uint8_t* out
     cdef uint64_t mask, low
     if count < 0:
         raise ValueError("count must not be negative")
@@ -42,20 +42,20 @@ def places(Py_ssize_t count, digests, owner_hash):
     try:
         acquire(owner_hash, &owner, 9, "owner_hash")
         try:
-            made = PyByteArray_FromStringAndSize(NULL, 16 * count)
-            place = <uint8_t*>PyByteArray_AS_STRING(made)
+            result = PyByteArray_FromStringAndSize(NULL, 16 * count)
+            out = <uint8_t*>PyByteArray_AS_STRING(result)
             key = <const uint8_t*>keys.buf
             mixed = <const uint8_t*>owner.buf
             memcpy(&mask, mixed + 1, 8)
             for i in range(count):
-                place[0] = mixed[0]
-                memcpy(place + 1, key, 7)
+                out[0] = mixed[0]
+                memcpy(out + 1, key, 7)
                 memcpy(&low, key + 7, 8)
                 low ^= mask
-                memcpy(place + 8, &low, 8)
-                place += 16
+                memcpy(out + 8, &low, 8)
+                out += 16
                 key += 16
-            return made
+            return result
         finally:
             PyBuffer_Release(&owner)
     finally:
@@ -87,15 +87,15 @@ cdef inline bint is_hint(
 
 
 cdef inline bint enter(
-    int32_t* table, int slot_bits, uint64_t factor, const uint8_t* places, Py_ssize_t index
+    int32_t* table, int slot_bits, uint64_t factor, const uint8_t* hint_digests, Py_ssize_t index
 ) noexcept nogil:
-    """Put an index into a table by its place; False when the place is there already."""
+    """Insert hint `index` into a hash set of digests. Returns False if its digest is there already."""
     cdef uint64_t low
     cdef Py_ssize_t at, mask = (<Py_ssize_t>1 << slot_bits) - 1
-    memcpy(&low, places + 16 * index + 8, 8)
+    memcpy(&low, hint_digests + 16 * index + 8, 8)
     at = slot_of(low, factor, 64 - slot_bits)
     while table[at] >= 0:
-        if memcmp(places + 16 * <Py_ssize_t>table[at], places + 16 * index, 16) == 0:
+        if memcmp(hint_digests + 16 * <Py_ssize_t>table[at], hint_digests + 16 * index, 16) == 0:
             return False
         at = (at + 1) & mask
     table[at] = <int32_t>index
@@ -114,8 +114,8 @@ def sift(
     name_lengths,
 ):
     cdef Py_buffer views[8]
-    cdef int held = 0
-    cdef Py_ssize_t i, new = 0, room, each
+    cdef int acquired = 0
+    cdef Py_ssize_t i, new = 0, absent, value_bytes
     cdef const uint8_t* keys
     cdef const uint8_t* at
     cdef const uint8_t* status
@@ -139,46 +139,48 @@ def sift(
         raise ValueError("count must be 0 to 2**28")
     try:
         acquire(digests, &views[0], 16 * count, "digests")
-        held = 1
+        acquired = 1
         acquire(places, &views[1], 16 * count, "places")
-        held = 2
+        acquired = 2
         acquire(stored_status, &views[2], count, "stored_status")
-        held = 3
+        acquired = 3
         acquire(stored, &views[3], 0, "stored")
-        held = 4
+        acquired = 4
         acquire(stored_offsets, &views[4], 8 * (count + 1), "stored_offsets")
-        held = 5
+        acquired = 5
         acquire(key_value, &views[5], HEADER + 1, "key_value")
-        held = 6
+        acquired = 6
         acquire(name_starts, &views[6], 8 * count, "name_starts")
-        held = 7
+        acquired = 7
         acquire(name_lengths, &views[7], 8 * count, "name_lengths")
-        held = 8
+        acquired = 8
         keys = <const uint8_t*>views[0].buf
         at = <const uint8_t*>views[1].buf
         status = <const uint8_t*>views[2].buf
         data = <const uint8_t*>views[3].buf
         offsets = <const int64_t*>views[4].buf
         value = <const uint8_t*>views[5].buf
-        each = views[5].len
+        value_bytes = views[5].len
         starts = <const int64_t*>views[6].buf
         lengths = <const int64_t*>views[7].buf
         check_offsets(offsets, count, views[3].len)
-        room = 0
+        absent = 0
         for i in range(count):
             if status[i] != IS_STORED:
-                room += 1
-            elif not is_hint(data + offsets[i], offsets[i + 1] - offsets[i], value, each, keys + 16 * i):
+                absent += 1
+            elif not is_hint(
+                data + offsets[i], offsets[i + 1] - offsets[i], value, value_bytes, keys + 16 * i
+            ):
                 others.append(((<const char*>keys)[16 * i:16 * i + 16], starts[i], lengths[i]))
-        out_places = PyByteArray_FromStringAndSize(NULL, 16 * room)
-        out_starts = PyByteArray_FromStringAndSize(NULL, 8 * room)
-        out_lengths = PyByteArray_FromStringAndSize(NULL, 8 * room)
-        out_values = PyByteArray_FromStringAndSize(NULL, each * room)
-        out_offsets = PyByteArray_FromStringAndSize(NULL, 8 * (room + 1))
+        out_places = PyByteArray_FromStringAndSize(NULL, 16 * absent)
+        out_starts = PyByteArray_FromStringAndSize(NULL, 8 * absent)
+        out_lengths = PyByteArray_FromStringAndSize(NULL, 8 * absent)
+        out_values = PyByteArray_FromStringAndSize(NULL, value_bytes * absent)
+        out_offsets = PyByteArray_FromStringAndSize(NULL, 8 * (absent + 1))
         out_offset = <int64_t*>PyByteArray_AS_STRING(out_offsets)
         out_offset[0] = 0
-        if room:
-            while <Py_ssize_t>1 << slot_bits < 2 * room:
+        if absent:
+            while <Py_ssize_t>1 << slot_bits < 2 * absent:
                 slot_bits += 1
             table = <int32_t*>PyMem_Malloc((<size_t>1 << slot_bits) * sizeof(int32_t))
             if table == NULL:
@@ -199,20 +201,20 @@ def sift(
                 out_start[new] = starts[i]
                 out_length[new] = lengths[i]
                 name_bytes += lengths[i]
-                memcpy(out_value + each * new, value, each)
-                memcpy(out_value + each * new + DIGEST_AT, keys + 16 * i, 16)
+                memcpy(out_value + value_bytes * new, value, value_bytes)
+                memcpy(out_value + value_bytes * new + DIGEST_AT, keys + 16 * i, 16)
                 new += 1
-                out_offset[new] = each * new
-            if new < room:
+                out_offset[new] = value_bytes * new
+            if new < absent:
                 PyByteArray_Resize(out_places, 16 * new)
                 PyByteArray_Resize(out_starts, 8 * new)
                 PyByteArray_Resize(out_lengths, 8 * new)
-                PyByteArray_Resize(out_values, each * new)
+                PyByteArray_Resize(out_values, value_bytes * new)
                 PyByteArray_Resize(out_offsets, 8 * (new + 1))
         return Sifted(
             new, out_places, out_starts, out_lengths, name_bytes, out_values, out_offsets, unreadable, others
         )
     finally:
         PyMem_Free(table)
-        for i in range(held):
+        for i in range(acquired):
             PyBuffer_Release(&views[i])

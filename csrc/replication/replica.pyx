@@ -1,7 +1,9 @@
-# A replica's loops over version sets: reads and writes of a batch, merge of sets from elsewhere, comparison for other nodes'
-# reads. Contract in sadik/kernels/reference/replica.py.
+# The native loops of a replica: apply a batch of client operations, merge version sets from other nodes, and
+# compare fingerprints for their reads. They are documented in sadik/kernels/reference/replica.py. The loop of
+# `apply` is in version_batch.pxd.
 #
-# Merged sets go into one growing buffer: their sizes are known exactly only once the sets before them are made.
+# Merged sets go into one growing buffer (`Arena`), because a set's size is known only after the earlier ones
+# have been merged.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
@@ -109,7 +111,7 @@ cdef class Stored:
         return self.views[self.held - 1].buf
 
     cdef int open(self, found, Batch batch, Work* work) except -1:
-        """Lay `work` over a batch and what was read for it."""
+        """Point `work` at the columns of a batch, and at the version sets that were read for it."""
         batch.check()
         # The bits of `blocked` are cleared when the first one is set.
         memset(work, 0, sizeof(Work) - sizeof(work.blocked))
@@ -204,15 +206,15 @@ cpdef look(Batch batch, stored):
     cdef Work work
     cdef Py_ssize_t i
     cdef uint8_t* places
-    cdef Set one
+    cdef Set current
     source.open(stored, batch, &work)
     places = <uint8_t*>PyByteArray_AS_STRING(batch.places)
     for i in range(work.count):
         work.before[i] = work.after[i] = 0
         if places[i] != AT_HERE:
             continue
-        if open_stored(work.stored_status, work.stored, work.stored_offsets, i, &one):
-            work.before[i] = work.after[i] = fingerprint_of(work.digests + 16 * i, &one)
+        if open_stored(work.stored_status, work.stored, work.stored_offsets, i, &current):
+            work.before[i] = work.after[i] = fingerprint_of(work.digests + 16 * i, &current)
         else:
             places[i] = AT_HERE_BLIND
 
@@ -221,7 +223,7 @@ cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stor
     cdef Py_buffer views[5]
     cdef int held = 0
     cdef Py_ssize_t i, total = 0
-    cdef const uint64_t* theirs
+    cdef const uint64_t* remote_prints
     cdef const int64_t* offsets
     cdef const uint8_t* states
     cdef const uint8_t* data
@@ -242,7 +244,7 @@ cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stor
         held = 4
         acquire(stored_offsets, &views[4], 8 * (count + 1), "stored_offsets")
         held = 5
-        theirs = <const uint64_t*>views[1].buf
+        remote_prints = <const uint64_t*>views[1].buf
         states = <const uint8_t*>views[2].buf
         data = <const uint8_t*>views[3].buf
         offsets = <const int64_t*>views[4].buf
@@ -250,14 +252,14 @@ cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stor
         check_offsets(offsets, count, views[3].len, "stored_offsets")
         statuses = PyByteArray_FromStringAndSize(NULL, count)
         status = <uint8_t*>PyByteArray_AS_STRING(statuses)
-        places = PyByteArray_FromStringAndSize(NULL, 8 * (count + 1))
-        out_offsets = <int64_t*>PyByteArray_AS_STRING(places)
+        set_offsets = PyByteArray_FromStringAndSize(NULL, 8 * (count + 1))
+        out_offsets = <int64_t*>PyByteArray_AS_STRING(set_offsets)
         out_offsets[0] = 0
         for i in range(count):
             out_offsets[i + 1] = out_offsets[i]
             if not open_stored(states, data, offsets, i, &source):
                 status[i] = 2
-            elif fingerprint_of(<const uint8_t*>views[0].buf + 16 * i, &source) == theirs[i]:
+            elif fingerprint_of(<const uint8_t*>views[0].buf + 16 * i, &source) == remote_prints[i]:
                 status[i] = 0
             else:
                 status[i] = 1
@@ -268,7 +270,7 @@ cpdef compare_batch(Py_ssize_t count, digests, fingerprints, stored_status, stor
         if total:
             for i in range(count):
                 memcpy(out + out_offsets[i], data + offsets[i], out_offsets[i + 1] - out_offsets[i])
-        return named_tuple(Compared, (statuses, sets, places))
+        return named_tuple(Compared, (statuses, sets, set_offsets))
     finally:
         while held:
             held -= 1
@@ -282,17 +284,17 @@ cdef struct Arena:
 
 
 cdef int reserve(Arena* arena, Py_ssize_t more) except -1:
-    cdef Py_ssize_t room = arena.room
+    cdef Py_ssize_t capacity = arena.room
     cdef void* grown
-    if arena.used + more <= room:
+    if arena.used + more <= capacity:
         return 0
-    while arena.used + more > room:
-        room = 2 * room
-    grown = PyMem_Realloc(arena.data, room)
+    while arena.used + more > capacity:
+        capacity = 2 * capacity
+    grown = PyMem_Realloc(arena.data, capacity)
     if grown == NULL:
         raise MemoryError
     arena.data = <uint8_t*>grown
-    arena.room = room
+    arena.room = capacity
     return 0
 
 
@@ -340,30 +342,32 @@ cdef bint is_dead(Set* source) noexcept nogil:
     return True
 
 
-cdef inline bint hides_more(const Set* made, const View* before, const View* after) noexcept nogil:
-    """Whether a write to a key has hidden elements or a total."""
+cdef inline bint hides_more(const Set* new_set, const View* before, const View* after) noexcept nogil:
+    """Whether a write to a key has hidden elements or a counter total, which are now garbage."""
     cdef Py_ssize_t i, offset = 0
-    cdef const uint8_t* head = made.heads
-    for i in range(made.value_count):
-        if is_total(head) and since_of(head, made.bodies + offset) <= after.bottom:
+    cdef const uint8_t* head = new_set.heads
+    for i in range(new_set.value_count):
+        if is_total(head) and since_of(head, new_set.bodies + offset) <= after.bottom:
             return True
         offset += body_bytes(head)
         head += HEAD_BYTES
     return before.kind != 0 and after.bottom > before.bottom
 
 
-cdef inline int64_t due_of(const Set* made, const Set* base, uint32_t space, int64_t now_ms) noexcept nogil:
-    """`Batch.due` of a write."""
+cdef inline int64_t due_of(
+    const Set* new_set, const Set* base, uint32_t space, int64_t now_ms
+) noexcept nogil:
+    """Compute the column `due` for a write that replaces the set `base`."""
     cdef View before, after
-    if not space >> 31 and (has_types(base) or has_types(made)):
+    if not space >> 31 and (has_types(base) or has_types(new_set)):
         view_set(base, 0, 0, False, &before)
-        view_set(made, 0, 0, False, &after)
+        view_set(new_set, 0, 0, False, &after)
         if not before.kind and after.kind and after.bottom < before.bottom:
-            # A collection is back whose elements a tombstone had hidden.
+            # A collection has reappeared whose elements a tombstone had hidden.
             return 0
-        if hides_more(made, &before, &after):
+        if hides_more(new_set, &before, &after):
             return now_ms
-    return due_after(first_expiry(made, -1), base, now_ms)
+    return due_after(first_expiry(new_set, -1), base, now_ms)
 
 
 cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
@@ -373,7 +377,7 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
     cdef Py_ssize_t i, origin, length, data_length = len(batch.data), unreadable = 0
     cdef const uint8_t* newest_only
     cdef uint8_t* flags
-    cdef int64_t* made
+    cdef int64_t* offsets
     cdef int32_t* origins = NULL
     cdef uint64_t limit = as_stamp(stamp_limit, "stamp_limit"), stamp, known, last = 0
     cdef bint readable
@@ -384,7 +388,7 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
     source.open(stored, batch, &work)
     newest_only = <const uint8_t*>PyByteArray_AS_STRING(batch.newest_only)
     flags = <uint8_t*>PyByteArray_AS_STRING(batch.flags)
-    made = work.set_offsets
+    offsets = work.set_offsets
     try:
         arena.used = 0
         arena.room = 128
@@ -399,9 +403,9 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
         origins = <int32_t*>PyMem_Malloc((work.count + 1) * sizeof(int32_t))
         if arena.data == NULL or origins == NULL:
             raise MemoryError
-        made[0] = 0
+        offsets[0] = 0
         for i in range(work.count):
-            made[i + 1] = made[i]
+            offsets[i + 1] = offsets[i]
             flags[i] = 0
             work.before[i] = work.after[i] = 0
             work.due[i] = -1
@@ -414,13 +418,14 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
             stamp = greatest_stamp(incoming.entries, incoming.entry_count)
             readable = True
             if origin >= 0:
-                reserve(&arena, made[origin + 1] - made[origin] + incoming.length + HEADER_BYTES)
-                open_trusted(arena.data + made[origin], made[origin + 1] - made[origin], &base)
+                reserve(&arena, offsets[origin + 1] - offsets[origin] + incoming.length + HEADER_BYTES)
+                open_trusted(arena.data + offsets[origin], offsets[origin + 1] - offsets[origin], &base)
             else:
                 readable = open_stored(work.stored_status, work.stored, work.stored_offsets, i, &base)
                 reserve(&arena, base.length + incoming.length + HEADER_BYTES)
             if stamp > limit:
-                # A key or floor that is ahead of the clock already accepts stamps a little beyond its own.
+                # A key whose set or flush timestamp is already ahead of the clock accepts timestamps a little
+                # beyond its own.
                 known = max(greatest_stamp(base.entries, base.entry_count), work.floors[i])
                 if known <= limit or (stamp > known and stamp - known > AHEAD_STEP):
                     work.status[i] = 4
@@ -451,12 +456,12 @@ cpdef tuple merge(Batch batch, stored, stamp_limit, int64_t now_ms=0):
             work.due[i] = due_of(&merged, &base, work.spaces[i], now_ms)
             flags[i] = FLAG_DEAD_ if is_dead(&merged) else 0
             arena.used += length
-            made[i + 1] += length
+            offsets[i + 1] += length
             work.status[i] = 0
             origins[i] = <int32_t>i
             last = max(last, stamp)
         for i in range(work.count, batch.count):
-            made[i + 1] = made[work.count]
+            offsets[i + 1] = offsets[work.count]
         PyByteArray_Resize(batch.sets, arena.used)
         memcpy(PyByteArray_AS_STRING(batch.sets), arena.data, arena.used)
         return last, unreadable
@@ -469,7 +474,7 @@ cpdef describe(Batch batch, list met, int64_t now_ms):
     require(batch, "batch")
     require(met, "met")
     cdef Py_ssize_t i
-    cdef bytes one
+    cdef bytes previous
     cdef Set base, made
     batch.check()
     if len(met) != batch.count:
@@ -479,12 +484,12 @@ cpdef describe(Batch batch, list met, int64_t now_ms):
     cdef const int64_t* at = <const int64_t*>PyByteArray_AS_STRING(batch.set_offsets)
     cdef const uint32_t* spaces = <const uint32_t*>PyByteArray_AS_STRING(batch.spaces)
     for i in range(batch.count):
-        one = met[i]
+        previous = met[i]
         if not 0 <= at[i] <= at[i + 1] <= len(batch.sets):
             raise ValueError("a set lies outside of sets")
         if (
             open_checked(sets + at[i], at[i + 1] - at[i], &made) != FAULT_NONE
-            or open_checked(<const uint8_t*><const char*>one, len(one), &base) != FAULT_NONE
+            or open_checked(<const uint8_t*><const char*>previous, len(previous), &base) != FAULT_NONE
         ):
             raise CorruptRecord("not a version set")
         (<uint64_t*>PyByteArray_AS_STRING(batch.before))[i] = fingerprint_of(digests + 16 * i, &base)

@@ -1,4 +1,8 @@
-# Replica sets of an operation: the replies that each of them needs, has and may still get (`quorum.pyx`).
+# The quorum rule and its counters, inline for quorum.pyx: for each replica set of an operation, the replies
+# that are needed, received and outstanding. sadik/kernels/reference/quorum_rule.py explains it.
+#
+# `owners` are the n primaries of a partition. `asked[j]` is the node that answers for `owners[j]`: that
+# primary, its fallback, or `NOBODY`.
 
 from libc.stdint cimport int8_t, uint8_t, uint16_t
 
@@ -12,7 +16,7 @@ cdef enum:
     SITE_SETS = 6       # Two sets follow for each site: its current replicas, and its next ones.
     MOST_SITES = 28     # With more sites the bits of the replica sets would not fit into a word.
 
-    # Quorums in the place of a number: the table's local quorum, or a majority of the copies in each site.
+    # Special values of R or W: the table's local quorum, or a majority of the replicas in each site.
     OF_SITE = -1
     OF_EACH_SITE = -2
 
@@ -26,7 +30,7 @@ cdef struct Replies:    # the counts of one replica set
 
 
 cdef struct Local:      # the local quorum of one partition
-    uint16_t voters     # a bit for each place whose reply counts
+    uint16_t voters     # a bit for each replica whose reply counts
     uint16_t needed
 
 
@@ -46,7 +50,7 @@ cdef inline bint has(const uint16_t* nodes, Py_ssize_t n, int wanted) noexcept n
 cdef inline bint has_pair(
     const uint16_t* owners, const uint16_t* asked, Py_ssize_t n, int owner, int node
 ) noexcept nogil:
-    """Whether a replica set asks this node in the place of this owner."""
+    """Whether a replica set asks this node on behalf of this owner."""
     cdef Py_ssize_t j
     for j in range(n):
         if owners[j] == owner and asked[j] == node:
@@ -59,15 +63,15 @@ cdef inline int own_copy(
 ) noexcept nogil:
     """The replica for which this node answers: itself, or an owner whose fallback it is, preferably in its site."""
     cdef Py_ssize_t j
-    cdef int found = me
+    cdef int owner = me
     if has(owners, n, me):
-        return found
+        return owner
     for j in range(n):
         if asked[j] == me:
-            found = owners[j]
-            if sites.of[found] == sites.of[me]:
+            owner = owners[j]
+            if sites.of[owner] == sites.of[me]:
                 break
-    return found
+    return owner
 
 
 cdef inline bint is_voter(
@@ -141,19 +145,19 @@ cdef inline int farthest_asked(
     `sets` is the number of replica sets that are counted.
     """
     cdef Py_ssize_t j
-    cdef int site, there, farthest = -1, live = 0, primaries = 0, voters = 0
+    cdef int site, in_site, farthest = -1, live = 0, primaries = 0, voters = 0
     cdef int need = replies[2 * next].needed, need_voters = replies[LOCAL_SET + next].needed if sets > LOCAL_SET else 0
     cdef bint needs_fallbacks = live_primaries(owners, asked, n) < need
     for site in range(sites.count):
-        there = 0
+        in_site = 0
         for j in range(n):
             if asked[j] != NOBODY and sites.of[asked[j]] == site:
                 live += needs_fallbacks or asked[j] == owners[j]
                 primaries += asked[j] == owners[j]
                 voters += (local.voters >> j & 1) if need_voters else 0
-                there += sites.of[owners[j]] == site
+                in_site += sites.of[owners[j]] == site
         if sets > SITE_SETS and replies[SITE_SETS + 2 * site + next].needed:
-            if there < replies[SITE_SETS + 2 * site + next].needed:
+            if in_site < replies[SITE_SETS + 2 * site + next].needed:
                 return MOST_SITES
             farthest = -1
         if farthest < 0 and live >= need and primaries >= replies[2 * next + 1].needed and voters >= need_voters:

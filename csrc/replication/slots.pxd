@@ -1,4 +1,5 @@
-# Slots of hash tables over digests, for loops that look for equal addresses in a batch.
+# The hash function of in-memory hash tables that are keyed by digests. It maps half of a digest to a slot.
+# Its factor is randomised per process, to resist hash flooding.
 
 from libc.stdint cimport uint64_t
 

@@ -1,4 +1,7 @@
-# Finds the keys that a batch updates. An update's answer depends on the old value, and clients act on that answer.
+# Finds the keys on which a batch has a read-modify-write, whose result depends on the old value. Clients act
+# on that result, so routing (quorum.pyx) sends such keys to a single coordinator.
+#
+# `Updated` is a bitmap over a 12-bit hash of the key, so it may have false positives.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
@@ -17,7 +20,7 @@ cdef struct Updated:
 
 
 cdef inline Py_ssize_t mark_of(const uint8_t* digest) noexcept nogil:
-    """A number that a key and its elements share. Two keys may have the same: then both count as updated."""
+    """A 12-bit hash that a key and its elements share. If two keys collide, both count as updated."""
     return (<Py_ssize_t>digest[6] << 8 | digest[7]) & (MARKS - 1)
 
 
@@ -36,7 +39,10 @@ cdef inline void mark(Updated* updated, const uint8_t* digest) noexcept nogil:
 
 
 cdef inline bint is_update(Batch batch, Py_ssize_t i) except -1:
-    """True for an update, a delete, and an addition to a counter or set. The fields of a hash are set, like keys."""
+    """Whether clients act on the result: an update, a delete, or an addition to a counter or set.
+
+    Writes to the fields of a hash are blind, like a SET of a key.
+    """
     cdef int kind = (<const uint8_t*>PyByteArray_AS_STRING(batch.kinds))[i]
     cdef int64_t start
     if kind != MAKE_KIND:
@@ -46,7 +52,10 @@ cdef inline bint is_update(Batch batch, Py_ssize_t i) except -1:
 
 
 cdef inline int mark_updates(Updated* updated, Updated* asking, Batch batch) except -1:
-    """Find the keys that are `updated`. Those with an update or two kinds of writes on one address are `asking`."""
+    """Fill `updated` with the keys that pass `is_update`, and `asking` with those to read first.
+
+    A key must be read from its replicas first if it has an update, or two kinds of writes on one address.
+    """
     cdef const uint8_t* kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
     cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(batch.digests)
     cdef const int32_t* previous = <const int32_t*>PyByteArray_AS_STRING(batch.previous)

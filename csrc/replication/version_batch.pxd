@@ -1,8 +1,12 @@
-# The loop of the data path: reads and writes on encoded sets, in arrival order. Only operations with a context call
-# back into Python.
+# The main loop of the data path, which applies reads and writes to encoded version sets in arrival order. It
+# implements `apply` of sadik/kernels/reference/replica.py, which states the rules. Only operations with a
+# context call back into Python.
 #
-# `check_work` checks each argument once, and computes the greatest size of the outputs. So `run` needs no further
-# checks or allocations. The file has over 600 lines, because all of its functions are inlined into that loop.
+# `check_work` validates each argument once, and computes an upper bound on the size of the outputs. So `run`
+# needs no further checks or allocations. An operation that this loop cannot complete gets AGAIN_STATUS, and
+# its command's handler runs instead.
+#
+# This file is over 600 lines, because all of its functions are inlined into that loop.
 
 cimport cython
 from libc.math cimport fabs
@@ -57,18 +61,18 @@ cdef enum:
     LOOK_BYTES = 16
     SET_ROOM = 38   # a header and a head
     SUM_BYTES = 40  # the longest text of a counter
-    APPENDED_MAX = 0x400000     # bytes of the sets that APPENDs and puts may make before the rest of them run again
-    NAMES = 2       # a batch writes as its actor, and as the ephemeral actor for values that expire
+    APPENDED_MAX = 0x400000     # once APPENDs and puts have produced this many bytes, the rest get AGAIN
+    NAMES = 2       # a batch writes under two ids: its actor, and the ephemeral one for expiring values
 
 
 cdef struct Slot:
-    # Operation i while a batch runs.
-    Py_ssize_t origin        # for a write: the operation whose set its followers see, itself unless it made none; or -1
-    Py_ssize_t copied_at     # for a write: where what it wrote stands in `values` once read, or -1
+    # The scratch state of one operation while its batch runs.
+    Py_ssize_t origin        # of a write: the operation whose set later ones see; -1 for the stored set
+    Py_ssize_t copied_at     # of a write: the offset in `values` of its value, once read; or -1
     Py_ssize_t copied_length
-    Py_ssize_t entries_max   # actors that the set of its address has at most, beside the batch's two names
+    Py_ssize_t entries_max   # the most entries that its set can have, not counting the batch's two ids
     Py_ssize_t bytes_max     # the greatest length of the version set that later operations see
-    bint counts              # this run's total stands in that set
+    bint counts              # `bytes_max` already includes this actor's counter total
     bint is_replaced         # the next write of its address is a SET
 
 
@@ -97,8 +101,8 @@ cdef struct Work:
     uint64_t actor
     uint64_t stamp_first
     uint64_t stamp_limit
-    uint64_t stamp_earliest  # updates are backdated, but not below this stamp; 0 if they are not
-    uint64_t series_earliest  # that bound for the series that an ADD starts
+    uint64_t stamp_earliest  # updates are backdated, but not below this timestamp; 0: not at all
+    uint64_t series_earliest  # the same bound for the series that an ADD starts
     int64_t now_ms
     Py_ssize_t value_bytes_max
     Py_ssize_t appended
@@ -115,11 +119,11 @@ cdef struct Work:
     uint64_t* after
     int64_t* due
     uint64_t stamp_last
-    uint64_t blocked[1024]   # a bit for each value of two bytes of the digests; must be the last field
+    uint64_t blocked[1024]   # bitmap of keys with an AGAIN, by two digest bytes; must be the last field
 
 
 cdef inline Py_ssize_t count_total(Slot* slot) noexcept nogil:
-    """Make room for this run's total in the set of an increment; returns the length that the set has at most."""
+    """Reserve space for this actor's counter total, and return the set's greatest length."""
     if not slot.counts:
         # The next increment of this address adds to the same total.
         slot.bytes_max += TOTAL_ROOM
@@ -131,7 +135,10 @@ cdef inline Py_ssize_t count_total(Slot* slot) noexcept nogil:
 cdef inline const char* check_work(
     Work* work, Py_ssize_t stored_length, Py_ssize_t data_length, Py_ssize_t* sets_max, Py_ssize_t* values_max
 ) noexcept nogil:
-    """The first rule that the arguments break, or NULL; fills the slots and the most that the outputs can take."""
+    """Validate the arguments, fill the slots, and compute upper bounds on the sizes of the outputs.
+
+    Returns the error text of the first violation, or NULL.
+    """
     cdef Py_ssize_t i, entries, replaced = 0, appended = 0, longest = 0
     cdef int64_t length, before
     cdef bint read_after_write = False
@@ -154,7 +161,7 @@ cdef inline const char* check_work(
             return "previous must be -1 or the index of an earlier write"
         entries = length // ENTRY_BYTES
         if entries and work.stored_status[i] == IS_STORED:
-            # The count a set claims, bounded by its length: it is checked in full when it is used.
+            # Use the declared entry count, bounded by the set's length. The set is validated when used.
             entries = min(entries, <Py_ssize_t>load16(work.stored + work.stored_offsets[i] + 2))
         slot.bytes_max = length
         slot.counts = slot.is_replaced = False
@@ -201,7 +208,7 @@ cdef inline const char* check_work(
             slot.bytes_max = max(slot.bytes_max, length) if work.kinds[i] == CLAIM_KIND else length
             sets_max[0] += length
         elif work.kinds[i] == LOOK_KIND:
-            # The text of a counter is measured where its length will stand.
+            # A LOOK formats a counter in this space to measure it, and then overwrites the text.
             values_max[0] += SUM_BYTES
         elif work.kinds[i] == DELETE_KIND:
             slot.bytes_max = max(
@@ -229,10 +236,11 @@ cdef inline const char* check_work(
 
 
 cdef inline uint64_t stamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcept nogil:
-    """The stamp of write i on a set that knows `known`; 0 where the clock is too far behind it."""
+    """Choose the timestamp of write i, above `known`. Returns 0 if it would exceed `stamp_limit`."""
     cdef uint64_t stamp
     if work.kinds[i] == SET_KIND and not work.slots[i].is_replaced:
-        # The SETs that stay share the batch's last stamp, so a concurrent command wins or loses on all addresses.
+        # SETs that are not overwritten within the batch share its last timestamp, so a concurrent command
+        # wins or loses on all addresses alike.
         i = work.count - 1
     if known == UINT64_MAX or work.stamp_first > UINT64_MAX - <uint64_t>i:
         return 0
@@ -240,13 +248,17 @@ cdef inline uint64_t stamp_for(Work* work, Py_ssize_t i, uint64_t known) noexcep
     if stamp > work.stamp_limit:
         if known <= work.stamp_limit:
             return 0
-        # A fast clock has written this key, or flushed its bucket. The key's stamps go on from there in steps of one.
+        # A fast clock has written this key, or flushed its bucket. The key's timestamps continue from there
+        # in steps of one.
         stamp = known + 1
     return stamp
 
 
 cdef inline uint64_t backdated(const Work* work, const Set* source, const View* view, uint64_t floor) noexcept nogil:
-    """The least stamp for an update of a key. An expiry counts only if it has ended a counter or collection."""
+    """The smallest timestamp that a backdated update of a key may have.
+
+    An expiry counts only if it has ended a counter or collection.
+    """
     cdef Py_ssize_t at
     for at in range(source.value_count):
         if kind_of(source.heads + at * HEAD_BYTES):
@@ -255,10 +267,10 @@ cdef inline uint64_t backdated(const Work* work, const Set* source, const View* 
 
 
 cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* view) noexcept nogil:
-    """Replace all known values with one: a string, the head of a collection, or a tombstone."""
+    """Replace all siblings with one value: a string, the head of a collection, or a tombstone."""
     cdef bint deletes = work.kinds[i] == DELETE_KIND, makes = work.kinds[i] == MAKE_KIND
     cdef bint keeps = work.kinds[i] == APPEND_KIND and view.value != NULL
-    cdef uint64_t stamp, actor = work.actor, floor = view.bottom
+    cdef uint64_t stamp, actor = work.actor, cleared_at = view.bottom
     cdef Py_ssize_t entry_count, cursor = 0
     # An APPEND keeps the metadata, the payload and the expiry of the old value.
     cdef Py_ssize_t metadata = metadata_bytes(view.value) if keeps else 0
@@ -269,7 +281,7 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     if deletes or expires >= 0:
         gone = all_gone_at(source)
         if deletes:
-            # There is nothing to hide once all has expired.
+            # The tombstone may expire with the last value that it replaces: nothing is left to hide then.
             expires = gone if gone > 0 else -1
         if 0 <= gone <= expires and not makes:
             actor = ephemeral_of(actor)
@@ -278,8 +290,8 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
         and seen_by(source.entries, source.entry_count, &cursor, actor) == 0
     ):
         return LIMIT_STATUS
-    # A stamp at or below the floor would be hidden as soon as it is written.
-    stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), floor))
+    # A timestamp at or below `cleared_at` would be hidden as soon as it is written.
+    stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), cleared_at))
     if stamp == 0:
         return CLOCK_STATUS
     if work.stamp_earliest and work.kinds[i] & UPDATE_BIT:
@@ -287,7 +299,8 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
     cursor = 0
     entry_count = source.entry_count + (seen_by(source.entries, source.entry_count, &cursor, actor) == 0)
     if HEADER_BYTES + entry_count * ENTRY_BYTES + HEAD_BYTES + length > work.slots[i].bytes_max:
-        # Elements that were seen through several keys have more totals than was expected.
+        # The set exceeds its reserved space: elements that were seen through several keys can have more
+        # totals than was estimated.
         return AGAIN_STATUS
     work.due[i] = due_after(expires, source, work.now_ms)
     entry_count = put_entries(out + HEADER_BYTES, source, actor, stamp)
@@ -298,7 +311,7 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
         work.flags[i] = FLAG_DEAD_
     elif makes:
         write_head(out, actor, stamp, expires, length, 0, 0, KIND_HEAD)
-        store64(out + HEAD_BYTES, floor)
+        store64(out + HEAD_BYTES, cleared_at)
         store64(out + HEAD_BYTES + 8, stamp)
         out[HEAD_BYTES + 16] = work.data[work.payload_starts[i]]
     else:
@@ -312,7 +325,7 @@ cdef inline int replace_one(Work* work, Py_ssize_t i, Set* source, const View* v
 
 
 cdef inline void answer(Work* work, Py_ssize_t i, Py_ssize_t length) noexcept nogil:
-    """The next bytes of `values` are the answer to operation i."""
+    """Make the next `length` bytes of `values` the result of operation i."""
     work.value_start[i] = work.values_used
     work.value_length[i] = length
     work.values_used += length
@@ -333,17 +346,17 @@ cdef inline int append_one(Work* work, Py_ssize_t i, Set* source, const View* vi
 
 @cython.overflowcheck(False)
 cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* view, int128 units) noexcept nogil:
-    """Add to this run's total."""
-    cdef Py_ssize_t at = 0, room = TOTAL_ROOM
-    # No blind write competes with a score.
+    """Add `units` to this actor's counter total, and write the new version set."""
+    cdef Py_ssize_t at = 0, growth = TOTAL_ROOM
+    # A SCORE is not backdated, because no blind write competes with it.
     cdef bint is_backdated = work.kinds[i] == ADD_KIND
     cdef uint64_t stamp = stamp_for(work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom))
     if stamp == 0:
         return CLOCK_STATUS
     if own_series(source, view.bottom, work.actor, stamp, &at) >= 0:
-        room = 0
-    if source.length + room > work.slots[i].bytes_max:
-        # A write before it was refused, so the set is longer than was expected.
+        growth = 0
+    if source.length + growth > work.slots[i].bytes_max:
+        # An earlier write was refused, so the set is longer than was estimated.
         return AGAIN_STATUS
     work.set_offsets[i + 1] += put_increment(
         work.sets + work.set_offsets[i], source, view.bottom, work.actor, &stamp, units,
@@ -355,7 +368,7 @@ cdef inline int increase_one(Work* work, Py_ssize_t i, Set* source, const View* 
 
 @cython.overflowcheck(False)
 cdef inline int score_one(Work* work, Py_ssize_t i, Set* source, const View* view) except -1 nogil:
-    """Add to a score. Its handler does that for a score that may reach 2 ** 52, where sums are rounded."""
+    """Add to a score. One that may reach 2 ** 52, where sums are rounded, is left to the handler."""
     cdef int64_t number, scale
     cdef int128 units, limit = (<int128>1 << 50) * UNIT
     cdef double base = 0
@@ -389,15 +402,17 @@ cdef inline bint whole_of(const Set* source, const View* view, int64_t* number) 
 cdef inline int add_one(Work* work, Py_ssize_t i, Set* source, const View* view) noexcept nogil:
     """Add to a counter. A value or sum that is no int64 is left to the command's handler."""
     cdef int64_t amount, base
-    cdef int128 found
+    cdef int128 total
     if work.ttl_ms[i] >= 0 and view.value == NULL and not view.counts:
-        # A new counter in a bucket whose values expire.
+        # A new counter in a bucket with a default TTL is left to the handler.
         return AGAIN_STATUS
     memcpy(&amount, work.data + work.payload_starts[i], 8)
-    if source.entry_count >= LIMIT_ENTRIES or not whole_of(source, view, &base) or not total_whole(view, &found):
+    if source.entry_count >= LIMIT_ENTRIES or not whole_of(
+        source, view, &base
+    ) or not total_whole(view, &total):
         return AGAIN_STATUS
-    found += <int128>base + amount
-    if not INT64_MIN <= found <= INT64_MAX:
+    total += <int128>base + amount
+    if not INT64_MIN <= total <= INT64_MAX:
         return AGAIN_STATUS
     return increase_one(work, i, source, view, <int128>amount * UNIT)
 
@@ -409,7 +424,8 @@ cdef inline int read_one(Work* work, Py_ssize_t i, Set* source, const View* view
     if view.value == NULL and not view.counts:
         return NOTHING_STATUS
     if work.kinds[i] == GET_KIND and writer != NULL and writer.copied_at >= 0:
-        # A value written in this batch is copied for its first reader only: a thousand reads of one big value stay small.
+        # A value written in this batch is copied only for its first reader, so a thousand reads of one large
+        # value take little memory.
         work.value_start[i] = writer.copied_at
         work.value_length[i] = writer.copied_length
         return OK_STATUS
@@ -435,7 +451,7 @@ cdef inline int read_one(Work* work, Py_ssize_t i, Set* source, const View* view
 
 
 cdef inline int kind_of_element(const Work* work, Py_ssize_t i) noexcept nogil:
-    """Kind that an element's name tells, or 0 for the name of a key."""
+    """The kind of collection encoded in an element's name, or 0 for the name of a key."""
     cdef const uint8_t* name = work.data + work.name_starts[i]
     cdef Py_ssize_t own
     if not work.spaces[i] >> 31 or work.name_lengths[i] < 3 + <Py_ssize_t>name[0]:
@@ -445,21 +461,24 @@ cdef inline int kind_of_element(const Work* work, Py_ssize_t i) noexcept nogil:
 
 
 cdef inline bint is_stamped_after(Work* work, Py_ssize_t i, const Set* source, const View* view, int64_t expires) noexcept nogil:
-    """Whether the stamp of write i would lie after an expiry, which would then not end the write."""
+    """Whether the timestamp of write i would lie after an expiry, so that the write would survive it."""
     return expires >= 0 and <uint64_t>expires <= stamp_for(
         work, i, max(greatest_stamp(source.entries, source.entry_count), view.bottom)
     ) >> STAMP_SHIFT
 
 
 cdef inline bint meets_expiry(Work* work, Py_ssize_t i, const Set* source, const View* view) noexcept nogil:
-    """Whether an increment would begin a counter anew. Its handler first asks whether other replicas know a later expiry."""
+    """Whether an increment would restart an expired counter.
+
+    Its handler must then first ask whether other replicas know a later expiry.
+    """
     if view.expires < 0:
         return view.value == NULL and not view.counts and first_expiry(source, -1) >= 0
     return is_stamped_after(work, i, source, view, view.expires)
 
 
 cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noexcept nogil:
-    """Read the version set of operation i; returns AGAIN if the command's handler must run it."""
+    """Compute the visible state for operation i. Returns AGAIN if the command's handler must run it."""
     cdef int kind = kind_of_element(work, i)
     if work.kinds[i] & UPDATE_BIT and kind != (KIND_SORTED if work.kinds[i] == SCORE_KIND else 0):
         return AGAIN_STATUS
@@ -500,20 +519,21 @@ cdef inline int see(Work* work, Py_ssize_t i, const Set* source, View* view) noe
 
 
 cdef inline bint is_blocked(const Work* work, Py_ssize_t i) noexcept nogil:
-    """Whether an earlier operation on this key or its elements runs again. This one must then follow it.
+    """Whether an earlier operation on this key or its elements must be retried.
 
-    The test has rare false positives, which cost only time.
+    This one must then be retried too, to keep their order. The test has rare false positives, which cost only
+    time.
     """
-    cdef int place = load16(work.digests + 16 * i + 4)
-    return work.has_blocked and work.blocked[place >> 6] >> (place & 63) & 1
+    cdef int key_hash = load16(work.digests + 16 * i + 4)
+    return work.has_blocked and work.blocked[key_hash >> 6] >> (key_hash & 63) & 1
 
 
 cdef inline void block(Work* work, Py_ssize_t i) noexcept nogil:
-    cdef int place = load16(work.digests + 16 * i + 4)
+    cdef int key_hash = load16(work.digests + 16 * i + 4)
     if not work.has_blocked:
         memset(work.blocked, 0, sizeof(work.blocked))
         work.has_blocked = True
-    work.blocked[place >> 6] |= <uint64_t>1 << (place & 63)
+    work.blocked[key_hash >> 6] |= <uint64_t>1 << (key_hash & 63)
 
 
 cdef inline int write_one(Work* work, Py_ssize_t i, Set* source, const View* view) except -1 nogil:
@@ -533,7 +553,7 @@ cdef inline int write_one(Work* work, Py_ssize_t i, Set* source, const View* vie
 
 cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_readable, run_context, list answers) except -1:
     """Run an operation with a context. Its answer waits in `answers`, because `values` must not move yet."""
-    cdef bytes text, made
+    cdef bytes text, new_set
     cdef Set result
     cdef Py_ssize_t at
     cdef bint grows = work.kinds[i] == CONTEXT_PUT_KIND or work.previous[i] >= 0
@@ -542,12 +562,14 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
     outcome = run_context(i, (<const char*>source.base)[:source.length] if is_readable else None)
     if outcome is None:
         return AGAIN_STATUS
-    text, made = outcome
+    text, new_set = outcome
     if work.kinds[i] == CONTEXT_PUT_KIND:
-        if len(made) > work.slots[i].bytes_max or open_checked(made, len(made), &result) != FAULT_NONE:
+        if len(new_set) > work.slots[i].bytes_max or open_checked(
+            new_set, len(new_set), &result
+        ) != FAULT_NONE:
             raise ValueError("a put has made no version set, or one with more than it has added")
-        memcpy(work.sets + work.set_offsets[i], <const char*>made, len(made))
-        work.set_offsets[i + 1] += len(made)
+        memcpy(work.sets + work.set_offsets[i], <const char*>new_set, len(new_set))
+        work.set_offsets[i + 1] += len(new_set)
         work.stamp_last = max(work.stamp_last, greatest_stamp(result.entries, result.entry_count))
         work.due[i] = due_after(first_expiry(&result, -1), source, work.now_ms)
         work.flags[i] = FLAG_DEAD_
@@ -555,7 +577,7 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
             if not flags_of(result.heads + at * HEAD_BYTES) & FLAG_TOMBSTONE:
                 work.flags[i] = 0
     if grows:
-        work.appended += len(made) + len(text)
+        work.appended += len(new_set) + len(text)
     answers.append((i, text))
     return OK_STATUS
 
@@ -612,7 +634,7 @@ cdef inline int run(Work* work, run_context, list answers) except -1:
             if status == OK_STATUS and not view.kind:
                 status = NOTHING_STATUS if view.value == NULL and not view.counts else AGAIN_STATUS
             if status == OK_STATUS and view.expires >= 0 and is_made(work, i) and may_lapse(&source):
-                # A hash whose fields have all expired begins anew, without its expiry.
+                # A hash whose fields have all expired is created anew, without its old expiry.
                 status = AGAIN_STATUS
             if status == NOTHING_STATUS and work.asks and is_made(work, i):
                 if not asking.some:

@@ -1,6 +1,7 @@
-# The address hash. The arithmetic is in blake3.h. This file checks buffers and bounds, and builds names.
+# Native key hashing, documented in sadik/kernels/reference/digest.py. The BLAKE3 arithmetic is in blake3.h.
+# This file checks buffers and bounds, builds names, and applies the buckets' key placement.
 #
-# Above 600 lines because the digests of names and their placement share the parsing of names.
+# This file is over 600 lines, because hashing names and placing them share the code that parses names.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -47,7 +48,7 @@ cdef enum:
     SLOT_BITS = 14
     # Fewer inputs than this are faster one at a time than in eight lanes, most of them idle.
     LANES_MIN = 3
-    # The bytes that follow the name of a bucket that is together.
+    # The bytes of the partition number that follows the name of a single-partition bucket.
     PARTITION_BYTES = 2
 
 cdef enum:
@@ -57,7 +58,7 @@ cdef enum:
     TOGETHER
 
 cdef Py_ssize_t COUNT_MAX = <Py_ssize_t>1 << 48
-# No slice was bad; any index from 0 on is the first bad one.
+# The result if all slices are valid. A result of 0 or more is the index of the first invalid one.
 cdef Py_ssize_t NONE_BAD = -1
 
 DIGEST_BYTES = 16
@@ -95,7 +96,7 @@ def digest(data, /):
 
 
 cdef inline int64_t item(const char* array, Py_ssize_t index) noexcept nogil:
-    # Copied, not dereferenced: a caller's slice of a buffer need not be aligned.
+    # Use memcpy, because a caller's slice of a buffer need not be aligned.
     cdef int64_t value
     memcpy(&value, array + 8 * index, 8)
     return value
@@ -125,7 +126,8 @@ cdef void finish(Lanes* lanes, uint32_t blocks, const uint8_t* stop) noexcept no
 cdef Py_ssize_t digest_slices(
     Py_ssize_t count, const uint8_t* data, int64_t size, const char* starts, const char* lengths, uint8_t* out
 ) noexcept nogil:
-    # Each slice is read once, checked, and used: `out` may be the same memory as `starts`, and must not get past the check.
+    # Each start and length is read only once, because `out` may overlap `starts`: a second read could see a
+    # value that was never checked.
     cdef Lanes groups[BLOCKS_MAX + 1]
     cdef Lanes* lanes
     cdef int64_t start, length, lane_length_max = B3_CHUNK if b3_path == B3_AVX2 else -1
@@ -223,7 +225,10 @@ cdef inline Py_ssize_t key_bytes(const uint8_t* name, Py_ssize_t length) noexcep
 
 
 cdef inline int move_to_key(hasher, const uint8_t* name, Py_ssize_t own, uint8_t* out, uint8_t* key) except -1:
-    """Put an element's digest beside that of its key, whose name has `own` bytes."""
+    """Turn the hash in `out` into an element's digest, by prefixing half of its key's digest.
+
+    The key's name is the first `own` bytes of `name`. Its digest is also written to `key`.
+    """
     hash_into(hasher, name, own, key)
     memcpy(out + 8, out, 8)
     memcpy(out, key, 8)
@@ -231,11 +236,12 @@ cdef inline int move_to_key(hasher, const uint8_t* name, Py_ssize_t own, uint8_t
 
 
 cdef struct Rules:
-    # The buckets with tags, with slots, that are together, and with a generation, as `apply_tags` takes them.
+    # The sections of the `buckets` argument of `apply_tags`: hash tags, slots, single partition, and
+    # generations.
     const uint8_t* known
     Py_ssize_t tags_end, slots_start, slots_end, together_start, together_end, total
     int bits
-    # The latest name that was placed, the way of its bucket, the partition if the bucket is together, and its generation.
+    # A cache of the last lookup: the name, its bucket's placement (`way`), partition and generation.
     const uint8_t* last
     int way
     unsigned partition, generation
@@ -268,8 +274,8 @@ cpdef bytes key_digests(list names, bytes buckets=b"", hasher=None):
     for i in range(count):
         at += len(<bytes?>names[i])
     cdef bytes data = PyBytes_FromStringAndSize(NULL, at), out = PyBytes_FromStringAndSize(NULL, 16 * count)
-    cdef bytes places = PyBytes_FromStringAndSize(NULL, 16 * count)
-    cdef int64_t* starts = <int64_t*>PyBytes_AS_STRING(places)
+    cdef bytes columns = PyBytes_FromStringAndSize(NULL, 16 * count)
+    cdef int64_t* starts = <int64_t*>PyBytes_AS_STRING(columns)
     cdef int64_t* lengths = starts + count
     cdef const uint8_t* text = <const uint8_t*>PyBytes_AS_STRING(data)
     cdef uint8_t* digests = <uint8_t*>PyBytes_AS_STRING(out)
@@ -487,30 +493,35 @@ def key_slot(bytes key not None, /):
     return slot_of_key(<const uint8_t*>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 
 
-cdef inline void put_in_partition(unsigned partition, int bits, uint8_t* place) noexcept nogil:
-    """Give a digest the last `bits` bits of a number as its first ones."""
-    cdef unsigned head = (partition << (16 - bits) | (<unsigned>place[0] << 8 | place[1]) & 0xFFFF >> bits) & 0xFFFF
-    place[0] = <uint8_t>(head >> 8)
-    place[1] = <uint8_t>(head & 255)
+cdef inline void put_in_partition(unsigned partition, int bits, uint8_t* digest) noexcept nogil:
+    """Replace the first `bits` bits of a digest with the low bits of `partition`."""
+    cdef unsigned head = (
+        partition << (16 - bits) | (<unsigned>digest[0] << 8 | digest[1]) & 0xFFFF >> bits
+    ) & 0xFFFF
+    digest[0] = <uint8_t>(head >> 8)
+    digest[1] = <uint8_t>(head & 255)
 
 
-cdef Py_ssize_t end_of_buckets(const uint8_t* buckets, Py_ssize_t at, Py_ssize_t size, int behind) noexcept nogil:
-    """The end of a list of buckets with `behind` bytes after each name: the place of a zero byte, or `size`.
-    Beyond `size` if an entry is cut off.
+cdef Py_ssize_t end_of_buckets(
+    const uint8_t* buckets, Py_ssize_t at, Py_ssize_t size, int number_bytes
+) noexcept nogil:
+    """Find the end of a list of buckets, each of which is followed by `number_bytes` bytes.
+
+    Returns the offset of the terminating zero byte, or `size`, or more than `size` if an entry is truncated.
     """
     while at < size and buckets[at]:
-        at += 1 + buckets[at] + behind
+        at += 1 + buckets[at] + number_bytes
     return at
 
 
 cdef Py_ssize_t find_bucket(
-    const uint8_t* buckets, Py_ssize_t at, Py_ssize_t stop, int behind, const uint8_t* name
+    const uint8_t* buckets, Py_ssize_t at, Py_ssize_t stop, int number_bytes, const uint8_t* name
 ) noexcept nogil:
     """Find a name's bucket in a list of buckets; returns the offset after it, or 0."""
     while at < stop:
         if buckets[at] == name[0] and memcmp(buckets + at, name, 1 + buckets[at]) == 0:
             return at + 1 + buckets[at]
-        at += 1 + buckets[at] + behind
+        at += 1 + buckets[at] + number_bytes
     return 0
 
 
@@ -561,16 +572,16 @@ cdef inline void look_up(Rules* rules, const uint8_t* name) noexcept nogil:
 cdef int place_by_tag(hasher, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
     # This is a separate function, because its large buffer would keep `place_by_rules` from being inlined.
     cdef uint8_t tagged[STACK_NAME]
-    cdef uint8_t place[16]
+    cdef uint8_t tag_digest[16]
     cdef Py_ssize_t size = 0
     if find_tag(name, length, tagged, &size):
-        hash_into(hasher, tagged, size, place)
-        memcpy(digest, place, TAG_BYTES)
+        hash_into(hasher, tagged, size, tag_digest)
+        memcpy(digest, tag_digest, TAG_BYTES)
     return 0
 
 
 cdef inline int place_by_rules(hasher, Rules* rules, const uint8_t* name, Py_ssize_t length, uint8_t* digest) except -1:
-    """Let the bucket, the slot or the tag of a name decide the partition of its digest."""
+    """Rewrite a digest according to its bucket's generation and key placement."""
     cdef Py_ssize_t own = key_bytes(name, length)
     if own < 0:
         return 0

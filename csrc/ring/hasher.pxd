@@ -1,4 +1,4 @@
-# The digest of a name by the hash of its cluster: the native BLAKE3, or a function that a package has plugged in.
+# Hashes a name with the cluster's hash function: the built-in BLAKE3, or a plug-in's `hasher`.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t
@@ -10,10 +10,10 @@ cdef extern from "blake3.h" nogil:
 
 
 cdef inline int call_hasher(object hasher, const uint8_t* data, Py_ssize_t length, uint8_t* out) except -1:
-    found = hasher(PyBytes_FromStringAndSize(<const char*>data, length))
-    if not PyBytes_Check(found) or PyBytes_GET_SIZE(found) < 16:
+    result = hasher(PyBytes_FromStringAndSize(<const char*>data, length))
+    if not PyBytes_Check(result) or PyBytes_GET_SIZE(result) < 16:
         raise ValueError("a hash must give 16 bytes or more")
-    memcpy(out, PyBytes_AS_STRING(found), 16)
+    memcpy(out, PyBytes_AS_STRING(result), 16)
     return 0
 
 

@@ -1,4 +1,6 @@
-# The ring. A table indexed by a token's top bits finds its position. Each position caches its preference list.
+# The native consistent hashing ring, documented in sadik/kernels/reference/ring.py. A table indexed by a
+# token's top bits narrows the search for its position. Each position caches the first nodes of its preference
+# list in a *row*. A *bucket* here is an entry of that table, not a namespace of keys.
 
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
 from cpython.number cimport PyNumber_Index
@@ -12,9 +14,10 @@ from buffers cimport Py_buffer, PyBuffer_Release, acquire, acquire_writable
 NO_NODE = 0xFFFFFFFF
 
 cdef enum:
-    # Entries kept for each position: N primaries and the first fallbacks, 32 bytes; longer lists are walked each time.
+    # Nodes cached per position: N primaries and the first fallbacks, 32 bytes. Longer lists are recomputed
+    # for each lookup.
     ROW_MAX = 8
-    # Tokens of one bucket are few when tokens are uniform; crowded ones are bisected.
+    # With uniform tokens a bucket has few, which are searched linearly. A fuller bucket is bisected.
     LINEAR_MAX = 8
     BUCKET_BITS_MAX = 24
 
@@ -47,7 +50,7 @@ cdef uint32_t dense_labels(const char* labels, Py_ssize_t count, uint32_t* out):
 
 
 cdef class Ring:
-    # uint64, strictly increasing; owner of each; nodes that own any, in index order.
+    # The tokens (strictly increasing), the owner of each, and the nodes that own any token, in index order.
     cdef uint64_t* tokens
     cdef uint32_t* owners
     cdef uint32_t* present
@@ -55,9 +58,9 @@ cdef class Ring:
     cdef uint32_t* zones
     # starts[b]: first position whose token has top bits >= b.
     cdef uint32_t* starts
-    # Row of each position: node + 1, so that fresh zeroed memory means "not yet known" (and ends a short list).
+    # The row of each position. It stores node + 1, so that 0 means "not computed yet" and ends a short list.
     cdef uint32_t* rows
-    # Scratch of a walk: a node is seen or listed when its mark is the current epoch.
+    # Scratch space of a walk. A node is seen or listed if its entry equals the current `epoch`.
     cdef uint32_t* seen
     cdef uint32_t* listed
     cdef uint32_t* order
@@ -140,13 +143,14 @@ cdef class Ring:
                 self.present[self.present_count] = <uint32_t>i
                 self.present_count += 1
         self.row = min(self.present_count, <uint32_t>ROW_MAX)
-        # With a host for each node, and one zone or one for each node, no node is ever passed over for its labels.
+        # If each node has its own host, and zones are all equal or all distinct, then labels never cause a
+        # node to be skipped, and a simple clockwise walk is enough.
         self.flat = self.host_count == nodes and (self.zone_count == 1 or self.zone_count == nodes)
         self.rows = <uint32_t*>allocate(count * self.row, 4)
         return 0
 
     cdef int index_tokens(self) except -1:
-        # About half a token for each bucket: one look at `starts`, then mostly one at `tokens`.
+        # With about two buckets per token, a lookup reads `starts` once, and then usually one token.
         cdef int bits = 1
         cdef Py_ssize_t bucket, position = 0
         while bits < BUCKET_BITS_MAX and (<Py_ssize_t>1 << bits) < 2 * self.token_count:
@@ -197,7 +201,7 @@ cdef class Ring:
         return (<uint64_t>self.host_used[self.hosts[node]] << 32) | self.zone_used[self.zones[node]]
 
     cdef uint32_t walk(self, uint32_t position, uint32_t want, uint32_t* out) noexcept:
-        # The first `want` nodes of a position's list as node + 1; gives how many there are.
+        # Write the first `want` nodes of a position's preference list, as node + 1, and return their number.
         if want > self.present_count:
             want = self.present_count
         self.epoch += 1
@@ -224,16 +228,17 @@ cdef class Ring:
                 position = 0
 
     cdef void walk_spread(self, uint32_t position, uint32_t want, uint32_t* out) noexcept:
-        # Each place goes to the least rank there is among the nodes left, nearest clockwise first. `order` is the
-        # nodes met so far; the walk goes on only when none of them has that rank. Ranks only grow while a list does, so
-        # the search for the least one ends at the first node of the rank that was least before.
-        cdef uint32_t met = 0, place, i, node, chosen = 0
-        cdef uint64_t least = 0, floor, rank
+        # Each entry of the list is the unlisted node of the lowest rank, and among those the nearest
+        # clockwise. `order` holds the nodes met so far, and the walk continues only if none of them has that
+        # rank. Ranks never fall as the list grows, so the search for the lowest rank can stop at a node with
+        # the previous lowest.
+        cdef uint32_t met = 0, index, i, node, chosen = 0
+        cdef uint64_t least = 0, previous_least, rank
         cdef bint found
         memset(self.host_used, 0, 4 * <size_t>self.host_count)
         memset(self.zone_used, 0, 4 * <size_t>self.zone_count)
-        for place in range(want):
-            floor = least
+        for index in range(want):
+            previous_least = least
             least = ~<uint64_t>0
             for i in range(self.present_count):
                 node = self.present[i]
@@ -241,7 +246,7 @@ cdef class Ring:
                     rank = self.rank(node)
                     if rank < least:
                         least = rank
-                        if least == floor:
+                        if least == previous_least:
                             break
             found = False
             for i in range(met):
@@ -265,7 +270,7 @@ cdef class Ring:
             self.listed[chosen] = self.epoch
             self.host_used[self.hosts[chosen]] += 1
             self.zone_used[self.zones[chosen]] += 1
-            out[place] = chosen + 1
+            out[index] = chosen + 1
 
     cdef inline const uint32_t* row_of(self, uint32_t position) noexcept:
         cdef uint32_t* row = self.rows + <size_t>position * self.row
@@ -274,7 +279,8 @@ cdef class Ring:
         return row
 
     cdef Py_ssize_t pick(self, uint32_t position, Py_ssize_t want, const uint8_t* up) noexcept:
-        # The first `want` nodes that are up (all are when `up` is NULL) go to `picked`; gives how many there are.
+        # Write the first `want` nodes that are up (all, if `up` is NULL) to `picked`, and return their
+        # number.
         cdef const uint32_t* row = self.row_of(position)
         cdef Py_ssize_t listed = self.row, found = 0, i
         for i in range(listed):
@@ -285,7 +291,7 @@ cdef class Ring:
                 found += 1
         if found == want or listed == self.present_count:
             return found
-        # A longer list begins with the same nodes, so go on where the row ended.
+        # A longer list begins with the same nodes, so continue where the row ended.
         listed = self.walk(position, self.present_count if up is not NULL or want > self.present_count else want, self.walked)
         for i in range(self.row, listed):
             if found == want:
@@ -298,7 +304,7 @@ cdef class Ring:
     cdef void pick_many(
         self, Py_ssize_t count, const char* tokens, Py_ssize_t want, const uint8_t* up, char* out
     ) noexcept:
-        cdef Py_ssize_t i, place, found
+        cdef Py_ssize_t i, index, found
         cdef uint64_t token
         cdef uint32_t node
         cdef const uint32_t* row
@@ -306,9 +312,9 @@ cdef class Ring:
             memcpy(&token, tokens + 8 * i, 8)
             if up is NULL and want <= self.row:
                 row = self.row_of(self.find(token))
-                for place in range(want):
-                    node = row[place] - 1
-                    memcpy(out + 4 * place, &node, 4)
+                for index in range(want):
+                    node = row[index] - 1
+                    memcpy(out + 4 * index, &node, 4)
             else:
                 found = self.pick(self.find(token), want, up)
                 memcpy(out, self.picked, 4 * found)
