@@ -314,7 +314,7 @@ class Exchanges(BackgroundWorker):
         Args:
             partition: The only partition to compare, or None for all.
             requested: Include all peers, even those for which hints are waiting.
-            all_peers: Include the peers with smaller ids too, and compare all shared partitions with remote
+            everybody: Include the peers with smaller ids too, and compare all shared partitions with remote
                 sites.
         """
         self._running = True
