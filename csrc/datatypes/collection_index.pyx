@@ -1,14 +1,20 @@
-# Collections in memory. Contract in sadik/kernels/reference/collection_index.py; the order of sorted sets, lists and streams is in ranking.pxd.
+# Native in-memory indexes of collections. They are documented in sadik/kernels/reference/collection_index.py.
+# The fields are declared in sadik/kernels/native/collection_index.pxd, and the order of sorted sets, lists
+# and streams is in ranking.pxd.
 #
-# Each element is one allocation, which ends with its name and value. A collection finds its elements in three ways. A
-# hash table has a sorted chain for each value of the leading bits of `low`, so a walk through it is in digest order. An
-# array of all elements serves random choices, and is sorted on demand in a small hash or set. A ranking serves the
-# kinds that have an order. The ranking of a hash holds only the fields that expire, with their expiries as scores.
+# Each element is one allocation, which ends with its name and value. A collection indexes its elements in
+# three ways:
 #
-# A large collection leaves long values, and long names of members, on disk. A read then works on a whole copy of each
-# element that it needs.
+# - A hash table on the leading bits of `low`, the second half of the element's digest. Its chains are sorted,
+#   so iteration is in digest order. It doubles incrementally, a few buckets per insertion.
+# - The array `all`, for random sampling. In a small hash or set, it is sorted by name on demand.
+# - The ranking `order`, for the kinds that are ordered. In a hash, it holds only the fields that expire, with
+#   their expiries as scores.
 #
-# Above 600 lines because `Index` writes to the private fields of the collections.
+# A large collection leaves long values, and long names of members, on disk. A read then works on a temporary
+# complete copy of each element that it needs.
+#
+# This file is over 600 lines, because `Index` writes to the private fields of the collections.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.ref cimport Py_INCREF, Py_XDECREF, PyObject
@@ -57,14 +63,14 @@ cdef enum:
     SMALL = 512
     STACK_NAME = 512
     SPLITS = 4              # buckets that an insertion splits at most
-    SPARSE_BITS = 5         # a table with 32 times as many buckets as elements is made anew
-    NOTES = 128             # changes that are remembered; a power of two
+    SPARSE_BITS = 5         # a table with 32 times as many buckets as elements is rebuilt
+    NOTES = 128             # changes kept in the history for `since`; a power of two
     WALKED_MAX = 128        # up to this many unordered names are searched linearly, as in Redis
-    EXPIRY_BITS = 48        # a stamp has no later time, and a score holds these exactly
+    EXPIRY_BITS = 48        # timestamps have no later time, and a double holds these exactly
     WALK_MAX = 4096         # a collection that needs a longer walk to find an element is outdated
     WINDOW = 32             # collections that are prefetched together
     PREFETCHED_MAX = 16     # the elements of a larger collection are not prefetched
-    PASSES_MAX = 8          # passes of `clearance` over elements that a floor must not split
+    PASSES_MAX = 8          # passes of `clearance` to find a timestamp that splits no element
 
 b3_path = b3_path_best()
 SET, HASH, SORTED, LIST, STREAM = 1, 2, 3, 4, 5
@@ -78,9 +84,12 @@ cpdef bytes score_text(double score):
 
 
 cdef int compare_on_disk(
-    void* owner, const Element* one, const char* name, Py_ssize_t length, const Element* sought
+    void* owner, const Element* element, const char* name, Py_ssize_t length, const Element* sought
 ) noexcept with gil:
-    """`Order.compare_on_disk`. A name that cannot be read gives any order, and makes the collection outdated."""
+    """Implements `Order.compare_on_disk`.
+
+    If a name cannot be read, the result is arbitrary, and the collection is marked as outdated.
+    """
     cdef CollectionIndex index = <CollectionIndex>owner
     cdef bytes own
     try:
@@ -89,15 +98,15 @@ cdef int compare_on_disk(
                 index.sought_name = index.name(sought)
                 index.sought_low = sought.low
             name, length = PyBytes_AS_STRING(index.sought_name), PyBytes_GET_SIZE(index.sought_name)
-        own = index.name(one)
+        own = index.name(element)
     except Exception:
         index.is_outdated = True
         return 1
     return compare_names(PyBytes_AS_STRING(own), PyBytes_GET_SIZE(own), name, length)
 
 
-cdef inline bint is_within(const Order* ranking, const Element* one, const Limit* bound) noexcept nogil:
-    cdef int order = compare_with(ranking, one, bound.name, bound.length, NULL) * bound.side
+cdef inline bint is_within(const Order* ranking, const Element* element, const Limit* bound) noexcept nogil:
+    cdef int order = compare_with(ranking, element, bound.name, bound.length, NULL) * bound.side
     return bound.is_beyond or order > 0 or (order == 0 and not bound.is_open)
 
 
@@ -164,24 +173,26 @@ cdef class CollectionIndex:
     def free_spare(self):
         cdef Py_ssize_t i
         cdef Element* old
-        cdef Element* one
-        cdef Element facts
+        cdef Element* element
+        cdef Element saved
         self.spare_bytes_max = 0
         for i in range(self.count if self.spare_bytes else 0):
             old = self.all[i]
             if old.flags & SPARE:
-                facts = old[0]
-                facts.checksum = checksum_of(value_of(old), old.value_length)
+                saved = old[0]
+                saved.checksum = checksum_of(value_of(old), old.value_length)
                 self.replace(
                     self.find(old.low), old, old.low, name_of(old), old.name_length, old.score, old.value_length,
                     self.flags_for(old.name_length, old.value_length),
                 )
-                one = self.all[i]
-                one.print, one.newest, one.oldest, one.checksum = facts.print, facts.newest, facts.oldest, facts.checksum
-                self.fingerprint ^= one.print
+                element = self.all[i]
+                element.print, element.newest, element.oldest, element.checksum = (
+                    saved.print, saved.newest, saved.oldest, saved.checksum
+                )
+                self.fingerprint ^= element.print
 
     cdef inline uint8_t flags_for(self, Py_ssize_t name_length, Py_ssize_t value_length) noexcept:
-        """The flags of an element that the disk has."""
+        """Choose the flags of an element that is also stored on disk: whether to keep its long part."""
         if value_length >= self.long_bytes:
             return SPARE if self.spare_bytes < self.spare_bytes_max else VALUE_ON_DISK
         if value_length or name_length < NAME_KEPT + self.long_bytes:
@@ -229,11 +240,11 @@ cdef class CollectionIndex:
         return (<const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value))[:one.value_length]
 
     cdef int check_read(self, Element** elements, Py_ssize_t count, int part) except -1:
-        """Refuse a read of too many bytes, before it takes their memory. Announce the elements on disk."""
+        """Refuse an oversized read before allocating, and pass the elements on disk to `read.expect`."""
         cdef Py_ssize_t i, size = 0
         cdef uint64_t low
         for i in range(count if self.disk_bytes > self.read_bytes_max else 0):
-            # The flags on disk have the numbers of their parts.
+            # NAME_ON_DISK and VALUE_ON_DISK equal NAMES and VALUES, so `part` works as a mask of flags.
             if elements[i].flags & part:
                 size += elements[i].value_length or elements[i].name_length
                 self.check_size(size)
@@ -256,7 +267,7 @@ cdef class CollectionIndex:
         return 0
 
     cdef list make_whole(self, Element** elements, Py_ssize_t count, int part):
-        """Replace elements by copies that have a part in memory. The copies live as long as the result."""
+        """Replace the elements whose `part` is on disk by complete copies, valid while the result lives."""
         cdef list copies = []
         cdef Py_ssize_t i
         cdef Element* copy
@@ -274,7 +285,8 @@ cdef class CollectionIndex:
     # Lookups.
 
     cdef inline void locate(self, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept:
-        # A removal follows the engine's, so a name may be gone. That only costs a walk.
+        # The engine removes a record before this index does, so a name may no longer be on disk. The element
+        # is then found by a linear walk.
         cdef bint was_outdated = self.is_outdated
         self.is_outdated = find_place(&self.order, one, block, index) > WALK_MAX or was_outdated
 
@@ -286,12 +298,12 @@ cdef class CollectionIndex:
     cdef inline Element** find(self, uint64_t low) noexcept:
         """The link in a bucket's chain that points to the element, or at which to insert it."""
         cdef Py_ssize_t bucket = <Py_ssize_t>(low >> (64 - self.bits))
-        cdef Element** place = self.buckets + bucket
+        cdef Element** link = self.buckets + bucket
         if bucket < self.split:
-            place = self.halves + (low >> (63 - self.bits))
-        while place[0] != NULL and place[0].low < low:
-            place = &place[0].next
-        return place
+            link = self.halves + (low >> (63 - self.bits))
+        while link[0] != NULL and link[0].low < low:
+            link = &link[0].next
+        return link
 
     cdef inline Element* half(self, Py_ssize_t number) noexcept:
         """The chain of one half of bucket `number // 2`. An unsplit bucket has all elements in its first half."""
@@ -330,9 +342,12 @@ cdef class CollectionIndex:
             PyBuffer_Release(&view)
 
     cdef int grow(self) except -1:
-        """Split a few buckets if there are more elements than buckets. A million at once would take 0.1 s."""
+        """Do one step of an incremental rehash, which starts when there are more elements than buckets.
+
+        Splitting a million buckets at once would take 0.1 s.
+        """
         cdef Py_ssize_t size = <Py_ssize_t>1 << self.bits, stop
-        cdef Element* one
+        cdef Element* element
         if self.halves == NULL:
             if self.count <= size:
                 return 0
@@ -343,17 +358,19 @@ cdef class CollectionIndex:
         stop = min(size, self.split + SPLITS)
         while self.split < stop:
             # A chain is sorted, so one cut splits it.
-            one = self.buckets[self.split]
-            self.halves[2 * self.split] = one
-            if one != NULL and one.low >> (63 - self.bits) & 1:
+            element = self.buckets[self.split]
+            self.halves[2 * self.split] = element
+            if element != NULL and element.low >> (63 - self.bits) & 1:
                 self.halves[2 * self.split] = NULL
-                self.halves[2 * self.split + 1] = one
+                self.halves[2 * self.split + 1] = element
             else:
-                while one != NULL and one.next != NULL and not one.next.low >> (63 - self.bits) & 1:
-                    one = one.next
-                if one != NULL:
-                    self.halves[2 * self.split + 1] = one.next
-                    one.next = NULL
+                while (
+                    element != NULL and element.next != NULL and not element.next.low >> (63 - self.bits) & 1
+                ):
+                    element = element.next
+                if element != NULL:
+                    self.halves[2 * self.split + 1] = element.next
+                    element.next = NULL
             self.split += 1
         if self.split == size:
             free(self.buckets)
@@ -366,15 +383,15 @@ cdef class CollectionIndex:
 
     cdef int clear(self) except -1:
         """Empty the index without freeing the elements in `all`."""
-        cdef Element** made = <Element**>calloc(1 << BITS_MIN, sizeof(Element*))
-        if made == NULL:
+        cdef Element** buckets = <Element**>calloc(1 << BITS_MIN, sizeof(Element*))
+        if buckets == NULL:
             raise MemoryError
         self.size -= (
             (<Py_ssize_t>1 << self.bits) - (<Py_ssize_t>1 << BITS_MIN) + (<Py_ssize_t>2 << self.bits) * (self.halves != NULL)
         ) * <Py_ssize_t>sizeof(Element*)
         free(self.buckets)
         free(self.halves)
-        self.buckets, self.halves = made, NULL
+        self.buckets, self.halves = buckets, NULL
         self.bits, self.split = BITS_MIN, 0
         clear_order(&self.order)
         self.count = 0
@@ -382,12 +399,12 @@ cdef class CollectionIndex:
         return 0
 
     cdef int add_again(self, Element* one) except -1:
-        """Put an element into its places after `clear`."""
-        cdef Element** place = self.find(one.low)
+        """Insert an existing element into the hash table, `all` and the order, after `clear`."""
+        cdef Element** link = self.find(one.low)
         if self.has_order or one.score:
             insert_ordered(&self.order, one)
-        one.next = place[0]
-        place[0] = one
+        one.next = link[0]
+        link[0] = one
         one.slot = <uint32_t>self.count
         self.all[self.count] = one
         self.count += 1
@@ -403,15 +420,15 @@ cdef class CollectionIndex:
     cdef int take(self, uint64_t low, const char* name, Py_ssize_t name_length, const Set* source, bint is_stored) except -1:
         """Update an element from its version set. `name` does not include the key's name."""
         cdef Shown shown
-        cdef Element** place = self.find(low)
-        cdef Element* one = place[0]
+        cdef Element** link = self.find(low)
+        cdef Element* element = link[0]
         cdef double score = 0
         cdef const char* value = NULL
         cdef Py_ssize_t length = 0
         cdef object whole
         cdef uint8_t flags = 0
-        if one != NULL and one.low != low:
-            one = NULL
+        if element != NULL and element.low != low:
+            element = NULL
         if self.is_marked:
             if self.notes == NULL:
                 self.notes = <uint64_t*>malloc(NOTES * sizeof(uint64_t))
@@ -423,8 +440,8 @@ cdef class CollectionIndex:
         if source.value_count > 1 and has_times(source):
             self.is_floor_fixed = True
         if not look_at(source, low, self.floor, self.expired_at_ms, &shown):
-            if one != NULL:
-                self.drop(place)
+            if element != NULL:
+                self.drop(link)
             return 0
         if shown.view.value != NULL:
             value = <const char*>source.bodies + shown.view.body_start + metadata_bytes(shown.view.value)
@@ -446,25 +463,28 @@ cdef class CollectionIndex:
             score = min(shown.view.expires, <int64_t>1 << EXPIRY_BITS)
         if is_stored and self.read is not None and not (shown.view.counts and not self.has_scores):
             flags = self.flags_for(name_length, length)
-        if one == NULL or one.value_length != length or one.flags != flags:
-            self.replace(place, one, low, name, name_length, score if one == NULL else one.score, length, flags)
-            one = self.find(low)[0]
+        if element == NULL or element.value_length != length or element.flags != flags:
+            self.replace(
+                link, element, low, name, name_length, score if element == NULL else element.score, length,
+                flags
+            )
+            element = self.find(low)[0]
         else:
-            self.fingerprint ^= one.print
-        if one.score != score:
-            if self.has_order or one.score:
-                self.unrank(one)
-            one.score = score
+            self.fingerprint ^= element.print
+        if element.score != score:
+            if self.has_order or element.score:
+                self.unrank(element)
+            element.score = score
             if self.has_order or score:
-                insert_ordered(&self.order, one)
-        one.print = shown.print
-        one.newest = shown.newest
-        one.oldest = shown.oldest
+                insert_ordered(&self.order, element)
+        element.print = shown.print
+        element.newest = shown.newest
+        element.oldest = shown.oldest
         self.fingerprint ^= shown.print
         if flags & VALUE_ON_DISK:
-            one.checksum = checksum_of(value, length)
+            element.checksum = checksum_of(value, length)
         elif length:
-            memcpy(<char*>value_of(one), value, length)
+            memcpy(<char*>value_of(element), value, length)
         return 0
 
     cdef int replace(
@@ -472,66 +492,66 @@ cdef class CollectionIndex:
         Py_ssize_t value_length, uint8_t flags
     ) except -1:
         """Allocate an element, and replace the old one if there is one. The caller fills in the value."""
-        cdef Py_ssize_t kept = NAME_KEPT if flags & NAME_ON_DISK else name_length, room, block, index
+        cdef Py_ssize_t kept = NAME_KEPT if flags & NAME_ON_DISK else name_length, capacity, block, index
         cdef Element** all
-        cdef Element* one
+        cdef Element* element
         if old == NULL and self.count == self.room:
-            room = self.room + (self.room >> 1) + 4
-            all = <Element**>realloc(self.all, room * sizeof(Element*))
+            capacity = self.room + (self.room >> 1) + 4
+            all = <Element**>realloc(self.all, capacity * sizeof(Element*))
             if all == NULL:
                 raise MemoryError
-            self.size += (room - self.room) * <Py_ssize_t>sizeof(Element*)
+            self.size += (capacity - self.room) * <Py_ssize_t>sizeof(Element*)
             self.all = all
-            self.room = room
-        one = <Element*>malloc(sizeof(Element) + kept + (0 if flags & ON_DISK else value_length))
-        if one == NULL:
+            self.room = capacity
+        element = <Element*>malloc(sizeof(Element) + kept + (0 if flags & ON_DISK else value_length))
+        if element == NULL:
             raise MemoryError
-        one.low = low
-        one.score = score
-        one.name_length = <uint32_t>name_length
-        one.value_length = <uint32_t>value_length
-        one.flags = flags
-        memcpy(<char*>name_of(one), name, kept)
+        element.low = low
+        element.score = score
+        element.name_length = <uint32_t>name_length
+        element.value_length = <uint32_t>value_length
+        element.flags = flags
+        memcpy(<char*>name_of(element), name, kept)
         if (self.has_order or score) and old != NULL:
             # Only the value changes.
             self.locate(old, &block, &index)
-            self.order.blocks[block][index].one = one
+            self.order.blocks[block][index].one = element
         elif self.has_order or score:
             try:
-                insert_ordered(&self.order, one)
+                insert_ordered(&self.order, element)
             except MemoryError:
-                free(one)
+                free(element)
                 raise
-        one.next = place[0]
-        self.account(one, 1)
+        element.next = place[0]
+        self.account(element, 1)
         if old == NULL:
-            one.slot = <uint32_t>self.count
+            element.slot = <uint32_t>self.count
             self.count += 1
             self.is_sorted = False
         else:
-            one.next = old.next
-            one.slot = old.slot
+            element.next = old.next
+            element.slot = old.slot
             self.fingerprint ^= old.print
             self.account(old, -1)
             free(old)
-        self.all[one.slot] = one
-        place[0] = one
+        self.all[element.slot] = element
+        place[0] = element
         return self.grow()
 
     cdef int drop(self, Element** place) except -1:
-        """Remove an element; the last one of all takes its slot."""
-        cdef Element* one = place[0]
+        """Remove an element. The last element of `all` moves into its slot."""
+        cdef Element* element = place[0]
         cdef Py_ssize_t i, count
-        place[0] = one.next
+        place[0] = element.next
         self.count -= 1
         self.is_sorted = False
-        self.all[one.slot] = self.all[self.count]
-        self.all[one.slot].slot = one.slot
-        self.fingerprint ^= one.print
-        self.account(one, -1)
-        if self.has_order or one.score:
-            self.unrank(one)
-        free(one)
+        self.all[element.slot] = self.all[self.count]
+        self.all[element.slot].slot = element.slot
+        self.fingerprint ^= element.print
+        self.account(element, -1)
+        if self.has_order or element.score:
+            self.unrank(element)
+        free(element)
         if self.halves == NULL and self.bits > BITS_MIN and self.count < <Py_ssize_t>1 << self.bits >> SPARSE_BITS:
             count = self.count
             self.clear()
@@ -621,20 +641,20 @@ cdef class CollectionIndex:
 
     cpdef remove(self, digest):
         cdef Py_buffer view
-        cdef Element** place
+        cdef Element** link
         cdef uint64_t low
         acquire(digest, &view, 16, "digest")
         low = swap_bytes64(load64(<const uint8_t*>view.buf + 8))
         PyBuffer_Release(&view)
-        place = self.find(low)
-        if place[0] == NULL or place[0].low != low:
+        link = self.find(low)
+        if link[0] == NULL or link[0].low != low:
             return False
-        self.drop(place)
+        self.drop(link)
         return True
 
     cpdef raise_floor(self, uint64_t floor):
         cdef Py_ssize_t i, count = self.count, gone = 0
-        cdef Element* one
+        cdef Element* element
         if self.is_floor_fixed and floor > self.floor:
             return False
         for i in range(count):
@@ -643,15 +663,15 @@ cdef class CollectionIndex:
             gone += self.all[i].newest <= floor
         self.floor = max(self.floor, floor)
         if gone * 2 > count:
-            # Few elements survive the floor (none after DEL): empty the index and add those again.
+            # Few elements survive the clear (none after DEL), so empty the index and reinsert those.
             self.clear()
             for i in range(count):
-                one = self.all[i]
-                if one.newest > floor:
-                    self.add_again(one)
+                element = self.all[i]
+                if element.newest > floor:
+                    self.add_again(element)
                 else:
-                    self.account(one, -1)
-                    free(one)
+                    self.account(element, -1)
+                    free(element)
             return True
         i = count if gone else 0
         # The loop runs backwards, because a removal moves the last element into the free slot.
@@ -663,7 +683,7 @@ cdef class CollectionIndex:
 
     def clearance(self, Py_ssize_t first, Py_ssize_t stop, uint64_t latest):
         cdef Element** ranked = NULL
-        cdef Element* one
+        cdef Element* element
         cdef Py_ssize_t i, every = 0, count = self.count, gone = 0
         cdef int passes = 0
         cdef uint64_t floor = latest, below, highest = self.floor
@@ -676,14 +696,14 @@ cdef class CollectionIndex:
                 if not first <= i < stop:
                     floor = min(floor, ranked[i].oldest - 1)
             below = ~floor
-            # A floor between an element's oldest and newest stamp would hide only a part of it.
+            # A clear between an element's oldest and newest timestamp would hide only a part of it.
             while below != floor and passes < PASSES_MAX:
                 below = floor
                 passes += 1
                 for i in range(first, stop):
-                    one = ranked[i]
-                    if one.oldest <= below < one.newest:
-                        floor = min(floor, one.oldest - 1)
+                    element = ranked[i]
+                    if element.oldest <= below < element.newest:
+                        floor = min(floor, element.oldest - 1)
             if below != floor:
                 return self.floor, 0
             for i in range(first, stop):
@@ -696,26 +716,29 @@ cdef class CollectionIndex:
 
     def above(self, uint64_t floor, bint in_memory=False):
         cdef CollectionIndex made = CollectionIndex(self.key, self.kind, max(self.floor, floor), self.add_up, self.hasher)
-        cdef Element* one
+        cdef Element* element
         cdef Element* copy
         cdef Py_ssize_t i
         if in_memory:
             self.check_read(self.all, self.count, ON_DISK)
         made.use_disk(self.read, self.long_bytes, self.spare_bytes_max, self.read_bytes_max)
         for i in range(self.count):
-            one = self.all[i]
-            if one.newest > floor:
-                _copies = self.make_whole(&one, 1, ON_DISK) if in_memory and one.flags & ON_DISK else None
+            element = self.all[i]
+            if element.newest > floor:
+                _copies = self.make_whole(
+                    &element, 1, ON_DISK
+                ) if in_memory and element.flags & ON_DISK else None
                 made.replace(
-                    made.find(one.low), NULL, one.low, name_of(one), one.name_length, one.score, one.value_length, one.flags
+                    made.find(element.low), NULL, element.low, name_of(element), element.name_length,
+                    element.score, element.value_length, element.flags
                 )
                 copy = made.all[made.count - 1]
-                copy.print, copy.newest, copy.oldest = one.print, one.newest, one.oldest
-                if one.flags & ON_DISK:
-                    copy.checksum = one.checksum
+                copy.print, copy.newest, copy.oldest = element.print, element.newest, element.oldest
+                if element.flags & ON_DISK:
+                    copy.checksum = element.checksum
                 else:
-                    memcpy(<char*>value_of(copy), value_of(one), one.value_length)
-                made.fingerprint ^= one.print
+                    memcpy(<char*>value_of(copy), value_of(element), element.value_length)
+                made.fingerprint ^= element.print
         made.is_whole, made.expired_at_ms = self.is_whole, self.expired_at_ms
         made.is_floor_fixed = self.is_floor_fixed
         return made
@@ -734,7 +757,7 @@ cdef class CollectionIndex:
         return found
 
     def prints(self, int bits, Py_ssize_t part):
-        cdef Element* one
+        cdef Element* element
         cdef uint64_t low
         cdef list found = []
         cdef Py_ssize_t i, stop
@@ -745,12 +768,12 @@ cdef class CollectionIndex:
         stop = (part + 1) << (self.bits + 1 - bits) if self.bits + 1 >= bits else i + 1
         # An unsplit bucket has all elements in its first half.
         for i in range(i & ~<Py_ssize_t>1, stop):
-            one = self.half(i)
-            while one != NULL:
-                if <Py_ssize_t>(one.low >> 1 >> (63 - bits)) == part:
-                    low = swap_bytes64(one.low)
-                    found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), one.print))
-                one = one.next
+            element = self.half(i)
+            while element != NULL:
+                if <Py_ssize_t>(element.low >> 1 >> (63 - bits)) == part:
+                    low = swap_bytes64(element.low)
+                    found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), element.print))
+                element = element.next
         return found
 
     # Fields that expire.
@@ -762,14 +785,14 @@ cdef class CollectionIndex:
         return rank_of_score(&self.order, now_ms, True) if 0 <= self.next_expiry() <= now_ms else 0
 
     def expired(self, int64_t now_ms, Py_ssize_t most):
-        cdef Element* one
+        cdef Element* element
         cdef Py_ssize_t rank
         cdef uint64_t low
         cdef list found = []
         for rank in range(min(most, self.count_expired(now_ms))):
-            copy_ranks(&self.order, rank, 1, &one)
-            low = swap_bytes64(one.low)
-            found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), self.name(one)))
+            copy_ranks(&self.order, rank, 1, &element)
+            low = swap_bytes64(element.low)
+            found.append((PyBytes_FromStringAndSize(<const char*>&low, 8), self.name(element)))
         return found
 
     cpdef expire(self, int64_t now_ms):
@@ -778,8 +801,8 @@ cdef class CollectionIndex:
             self.drop(self.find(self.order.blocks[0].one.low))
 
     def expiry(self, name):
-        cdef const Element* one = self.find_name(name) if self.next_expiry() >= 0 else NULL
-        return <int64_t>one.score if one != NULL and one.score else -1
+        cdef const Element* element = self.find_name(name) if self.next_expiry() >= 0 else NULL
+        return <int64_t>element.score if element != NULL and element.score else -1
 
     # Reads of any kind of collection.
 
@@ -809,8 +832,8 @@ cdef class CollectionIndex:
         return self.find_name(name) != NULL
 
     cpdef bytes get(self, name):
-        cdef const Element* one = self.find_name(name)
-        return None if one == NULL else self.value(one)
+        cdef const Element* element = self.find_name(name)
+        return None if element == NULL else self.value(element)
 
     cpdef list names(self):
         cdef Py_ssize_t i
@@ -833,7 +856,7 @@ cdef class CollectionIndex:
     def page(self, cursor, Py_ssize_t count):
         cdef uint64_t first, position = 0
         cdef Py_ssize_t i, size = 0
-        cdef Element* one
+        cdef Element* element
         cdef list found = []
         if count < 1:
             raise ValueError("count must be at least 1")
@@ -843,16 +866,18 @@ cdef class CollectionIndex:
             return 0, self.entries(0, self.count) if self.has_order else self.items()
         first = <uint64_t>cursor << (64 - POSITION)
         for i in range(<Py_ssize_t>(first >> (64 - self.bits)) << 1, <Py_ssize_t>2 << self.bits):
-            one = self.half(i)
-            while one != NULL:
-                if one.low >= first:
-                    if (len(found) >= count or size > self.read_bytes_max) and one.low >> (64 - POSITION) != position:
-                        return one.low >> (64 - POSITION), found
-                    position = one.low >> (64 - POSITION)
-                    found.append((self.name(one), self.value(one)))
-                    if one.flags & ON_DISK:
-                        size += one.name_length + one.value_length
-                one = one.next
+            element = self.half(i)
+            while element != NULL:
+                if element.low >= first:
+                    if (
+                        len(found) >= count or size > self.read_bytes_max
+                    ) and element.low >> (64 - POSITION) != position:
+                        return element.low >> (64 - POSITION), found
+                    position = element.low >> (64 - POSITION)
+                    found.append((self.name(element), self.value(element)))
+                    if element.flags & ON_DISK:
+                        size += element.name_length + element.value_length
+                element = element.next
         return 0, found
 
     cpdef list random(self, Py_ssize_t count, uint64_t seed, bint repeats=False):
@@ -885,7 +910,7 @@ cdef class CollectionIndex:
         cdef unsigned char marker = c'*'
         cdef Py_ssize_t i, count = 0
         cdef Element** found
-        cdef Element* one
+        cdef Element* element
         if self.has_order or not NAMES <= part <= BOTH or not 2 <= protocol <= 3:
             raise ValueError("there is no such reply")
         if protocol == 3 and part == BOTH:
@@ -901,11 +926,11 @@ cdef class CollectionIndex:
             memcpy(found, self.all, count * sizeof(Element*))
         else:
             for i in range(<Py_ssize_t>2 << self.bits):
-                one = self.half(i)
-                while one != NULL:
-                    found[count] = one
+                element = self.half(i)
+                while element != NULL:
+                    found[count] = element
                     count += 1
-                    one = one.next
+                    element = element.next
         try:
             _copies = self.make_whole(found, count, part) if self.disk_bytes else None
             return reply_of(found, count, part, marker)
@@ -920,19 +945,19 @@ cdef class CollectionIndex:
         return 0
 
     cpdef score(self, name):
-        cdef const Element* one
+        cdef const Element* element
         self.check_sorted()
-        one = self.find_name(name)
-        return None if one == NULL else one.score
+        element = self.find_name(name)
+        return None if element == NULL else element.score
 
     cpdef rank(self, name):
-        cdef const Element* one
+        cdef const Element* element
         cdef Py_ssize_t block, index
         self.check_sorted()
-        one = self.find_name(name)
-        if one == NULL:
+        element = self.find_name(name)
+        if element == NULL:
             return None
-        self.locate(one, &block, &index)
+        self.locate(element, &block, &index)
         return rank_at(&self.order, block, index)
 
     cpdef tuple by_score(self, double low, double high, bint low_open=False, bint high_open=False):
@@ -948,22 +973,22 @@ cdef class CollectionIndex:
         """The number of names below `name`, or with `behind` up to and including it. All scores must be equal."""
         cdef Py_buffer view
         cdef Py_ssize_t block, index, rank
-        cdef const Element* one
+        cdef const Element* element
         if self.count == 0:
             return 0
         acquire(name, &view, 0, "name")
         place_of(&self.order, self.order.blocks[0].score, <const char*>view.buf, view.len, NULL, &block, &index)
         rank = rank_at(&self.order, block, index)
         if behind and index < self.order.counts[block]:
-            one = self.order.blocks[block][index].one
-            rank += compare_with(&self.order, one, <const char*>view.buf, view.len, NULL) == 0
+            element = self.order.blocks[block][index].one
+            rank += compare_with(&self.order, element, <const char*>view.buf, view.len, NULL) == 0
         PyBuffer_Release(&view)
         if self.is_outdated:
             self.fail()
         return rank
 
     cdef tuple run_of_names(self, const Limit* near, const Limit* far, bint reverse):
-        """`by_name` where names have no order. `near` is the bound that the search meets first."""
+        """Implement `by_name` when scores differ, so that names are unsorted. `near` is met first."""
         cdef Py_ssize_t first = 0, stop = self.count, middle, count = self.count
         cdef Element** found = self.ranked(&first, &stop)
         cdef Py_ssize_t last = count - 1
@@ -1005,7 +1030,7 @@ cdef class CollectionIndex:
         return first, max(first, stop)
 
     cdef Element** ranked(self, Py_ssize_t* first, Py_ssize_t* stop) except? NULL:
-        """Elements of the ranks `first` to `stop`, which are brought within bounds; NULL for none."""
+        """Clamp `first` and `stop`, and return a malloc'd array of the elements of these ranks, or NULL."""
         cdef Element** found
         self.check_sorted()
         first[0] = max(<Py_ssize_t>0, first[0])
@@ -1041,16 +1066,16 @@ cdef class CollectionIndex:
             free(found)
 
     cpdef bytes name_at(self, Py_ssize_t rank):
-        cdef Element* one
+        cdef Element* element
         self.check_sorted()
         if not 0 <= rank < self.count:
             raise IndexError(f"there is no rank {rank}")
-        copy_ranks(&self.order, rank, 1, &one)
-        return self.name(one)
+        copy_ranks(&self.order, rank, 1, &element)
+        return self.name(element)
 
     def ranks_of(self, bytes value not None, Py_ssize_t most, Py_ssize_t looked_max, bint reverse=False):
         cdef Py_ssize_t i, block, index, count = min(looked_max, self.count)
-        cdef const Element* one
+        cdef const Element* element
         cdef list found = []
         cdef uint16_t checksum = checksum_of(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)) if self.disk_bytes else 0
         if self.kind < LIST:
@@ -1067,10 +1092,11 @@ cdef class CollectionIndex:
             elif index == self.order.counts[block]:
                 block += 1
                 index = 0
-            one = self.order.blocks[block][index].one
-            if one.value_length == PyBytes_GET_SIZE(value) and (
-                one.checksum == checksum and self.value_on_disk(one) == value if one.flags & VALUE_ON_DISK
-                else memcmp(value_of(one), PyBytes_AS_STRING(value), one.value_length) == 0
+            element = self.order.blocks[block][index].one
+            if element.value_length == PyBytes_GET_SIZE(value) and (
+                element.checksum == checksum and self.value_on_disk(element) == value
+                if element.flags & VALUE_ON_DISK
+                else memcmp(value_of(element), PyBytes_AS_STRING(value), element.value_length) == 0
             ):
                 found.append(self.count - 1 - i if reverse else i)
         return found
@@ -1121,7 +1147,7 @@ cdef inline void prefetch_elements(CollectionIndex members) noexcept:
 
 
 cdef void release(PyObject* members) noexcept:
-    """Give up the reference of a slot. The collector does not see the cycle of a collection and its holder."""
+    """Release a slot's reference, and break the cycle with the holder, which the GC cannot see."""
     if members != NULL:
         (<CollectionIndex>members).holder = None
         Py_XDECREF(members)
@@ -1142,19 +1168,19 @@ cdef class Index:
         return self.count
 
     cdef Slot* find(self, uint64_t number) noexcept:
-        """The slot of a collection, or the free one that it would get."""
-        cdef Py_ssize_t place = slot_of(number, self.factor, 64 - self.bits)
-        while self.slots[place].members != NULL and self.slots[place].number != number:
-            place = (place + 1) & ((<Py_ssize_t>1 << self.bits) - 1)
-        return self.slots + place
+        """The slot that holds a collection, or the free slot in which to insert it."""
+        cdef Py_ssize_t index = slot_of(number, self.factor, 64 - self.bits)
+        while self.slots[index].members != NULL and self.slots[index].number != number:
+            index = (index + 1) & ((<Py_ssize_t>1 << self.bits) - 1)
+        return self.slots + index
 
     cdef int resize(self, int bits) except -1:
         cdef Slot* old = self.slots
-        cdef Slot* made = <Slot*>calloc(<size_t>1 << bits, sizeof(Slot))
+        cdef Slot* table = <Slot*>calloc(<size_t>1 << bits, sizeof(Slot))
         cdef Py_ssize_t i, size = <Py_ssize_t>1 << self.bits if old != NULL else 0
-        if made == NULL:
+        if table == NULL:
             raise MemoryError
-        self.slots, self.bits, self.factor = made, bits, slot_factor(made, &size)
+        self.slots, self.bits, self.factor = table, bits, slot_factor(table, &size)
         for i in range(size):
             if old[i].members != NULL:
                 self.find(old[i].number)[0] = old[i]
@@ -1189,7 +1215,7 @@ cdef class Index:
             first += WINDOW
 
     cdef void prefetch_window(self, const uint8_t* digests, Py_ssize_t count) noexcept:
-        """Each pass follows one more pointer of all collections, so that their cache misses overlap."""
+        """Prefetch in passes, one pointer level of all collections each, so that cache misses overlap."""
         cdef PyObject* found[WINDOW]
         cdef Py_ssize_t i, taken = 0
         for i in range(count):
@@ -1210,17 +1236,17 @@ cdef class Index:
     cdef int forget(self, uint64_t number) except -1:
         cdef Slot* slot = self.find(number)
         cdef PyObject* gone = slot.members
-        cdef Py_ssize_t place = slot - self.slots, mask = (<Py_ssize_t>1 << self.bits) - 1
+        cdef Py_ssize_t index = slot - self.slots, mask = (<Py_ssize_t>1 << self.bits) - 1
         cdef Slot moved
         if gone == NULL:
             return 0
         slot.members = NULL
         self.count -= 1
-        # The search for one of the following slots may pass the free one, so these are placed anew.
-        while self.slots[(place + 1) & mask].members != NULL:
-            place = (place + 1) & mask
-            moved = self.slots[place]
-            self.slots[place].members = NULL
+        # The new gap would cut the probe sequences of the following slots, so reinsert those.
+        while self.slots[(index + 1) & mask].members != NULL:
+            index = (index + 1) & mask
+            moved = self.slots[index]
+            self.slots[index].members = NULL
             self.find(moved.number)[0] = moved
         Py_XDECREF(gone)
         return 0
