@@ -1,7 +1,9 @@
-# The log engine's index. The reference kernel is the contract; keydir_table.pxd says how keys lie in memory, keydir_read.pxd how records
-# are read. One table per partition (the top bits of the digest), each made when its first key comes.
+# The native keydir, the log engine's index. It is documented in sadik/kernels/reference/keydir.py.
+# keydir_table.pxd implements the hash tables, and keydir_read.pxd the guarded reads of records. There is one
+# table per partition (the top bits of the digest), allocated for its first key.
 #
-# Above 600 lines because it is one class: each change of a slot must update the sums of its segment and its space.
+# This file is over 600 lines, because it is one class: each change of a slot must update the sums of its
+# segment and its space.
 
 from cython cimport final
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
@@ -38,7 +40,7 @@ crc32c_prepare()
 
 
 cdef enum:
-    # The rules by which `take` accepts a record.
+    # The rules by which `take` accepts a record: LIVE always, and NEWER only by sequence number.
     LIVE = 0
     NEWER = 1
     SEGMENTS_MAX = 65535
@@ -48,22 +50,22 @@ cdef enum:
     SKIPS_PER_LOOK = 128
     BLOCK_BITS = 12
     LARGE_BYTES = 65536
-    # The leading bits divide the digests into equal stretches. A scan of one space skips the stretches without its
-    # keys.
+    # The leading bits divide the digests into 1024 equal ranges, called stretches. A scan of one space skips
+    # the stretches in which that space has no keys.
     STRETCH_BITS = 10
     STRETCHES = 1024
     STRETCH_WORDS = 16
 
 cdef struct Segment:
     const uint8_t* base
-    uint64_t room       # bytes of the map
-    uint64_t size       # bytes that may be touched
+    uint64_t room       # the length of the map
+    uint64_t size       # the bytes that may be read
     uint8_t* cached     # a bit for each block that is known to be in the page cache; NULL: all are
     record_salt salt
     int64_t records     # slots that point here
-    int64_t unscanned   # those of them that the full scan has not reached
-    int64_t live_bytes  # by length class
-    uint64_t dead_seq_min  # smallest number of a record here that a newer one replaced
+    int64_t unscanned   # the slots among them that the full scan has not reached
+    int64_t live_bytes  # the sum of their record lengths, rounded by `length_class`
+    uint64_t dead_seq_min  # smallest sequence number of a record here that was superseded
     bint attached
 
 cdef struct Space:
@@ -71,12 +73,12 @@ cdef struct Space:
     bint retired
     bint left_out       # the page that is being built skips this space
     int64_t live
-    int64_t live_bytes  # of their records and of tombstones, by length class
+    int64_t live_bytes  # rounded lengths of its records, including those of dead keys
     int64_t slots
     uint64_t stretches[STRETCH_WORDS]  # a bit for each stretch that may have a key
 
 cdef struct Range:
-    # A scan in digest order: its position and its last digest.
+    # The cursor of a scan in digest order: a table, a slot index (`place`), and the last digest to return.
     uint64_t partition
     uint64_t place
     uint64_t stop_high
@@ -111,7 +113,7 @@ cdef class Keydir:
     cdef uint16_t last_space, other_space
     cdef int64_t keys_
     cdef uint32_t sweeping
-    cdef uint32_t unshrunk  # tables that `shrink` has not looked at since a key went
+    cdef uint32_t unshrunk  # tables that `shrink` has not examined since a key was dropped
     cdef uint32_t shrinking
     cdef uint32_t marking   # the next table that `mark_unscanned` marks; 0 outside that pass
     cdef list views         # by handle: the view, its `residency`, and the buffer of its bitmap
@@ -160,7 +162,7 @@ cdef class Keydir:
     def attach(self, view, salt, uint64_t size, residency=None):
         cdef Py_buffer salt_view
         cdef uint32_t handle
-        cdef uint32_t room
+        cdef uint32_t capacity
         cdef Segment* grown
         cdef Py_buffer bytes_view
         held = memoryview(view)
@@ -176,18 +178,18 @@ cdef class Keydir:
             handle = self.segments_room
             if handle >= SEGMENTS_MAX:
                 raise ValueError("too many segments")
-            room = min(max(16, handle * 2), SEGMENTS_MAX)
-            grown = <Segment*>realloc(self.segments, room * sizeof(Segment))
+            capacity = min(max(16, handle * 2), SEGMENTS_MAX)
+            grown = <Segment*>realloc(self.segments, capacity * sizeof(Segment))
             if grown == NULL:
                 raise MemoryError()
-            memset(grown + handle, 0, (room - handle) * sizeof(Segment))
+            memset(grown + handle, 0, (capacity - handle) * sizeof(Segment))
             self.segments = grown
-            self.segments_room = room
-            self.views.extend([None] * (room - handle))
+            self.segments_room = capacity
+            self.views.extend([None] * (capacity - handle))
         acquire(salt, &salt_view, 16, "salt")
         record_salt_set(&self.segments[handle].salt, <const uint8_t*>salt_view.buf)
         PyBuffer_Release(&salt_view)
-        # `held` keeps the memory where it is.
+        # The memoryview `held` pins the memory, so the pointer stays valid after the release.
         acquire(held, &bytes_view, 0, "view")
         self.segments[handle].base = <const uint8_t*>bytes_view.buf
         PyBuffer_Release(&bytes_view)
@@ -228,7 +230,7 @@ cdef class Keydir:
     # Spaces
 
     cdef uint16_t space_of(self, uint32_t number) except? 0:
-        """Index of a space, made when new; 0 when there are too many."""
+        """The index of a space in `spaces`, allocated if it is new; 0 if there are too many."""
         cdef uint32_t index
         cdef Space* grown
         if self.last_space != 0xffff and number == self.last_number:
@@ -266,7 +268,7 @@ cdef class Keydir:
         return 0
 
     cdef int free_space(self, uint32_t index) except -1:
-        """A space without slots gives its index back."""
+        """Release the index of a space for reuse, if the space has no slots left."""
         if index and self.spaces[index].slots == 0:
             del self.space_index[self.spaces[index].number]
             self.spaces_free.append(index)
@@ -315,15 +317,15 @@ cdef class Keydir:
 
     def sweep(self, uint32_t tables):
         cdef Table* table
-        cdef uint32_t place
+        cdef uint32_t index
         while self.retired_spaces and self.sweeping < self.partitions and tables:
             table = &self.tables[self.sweeping]
-            place = 0
-            while place < table.allocated:
-                if table.slots[place].meta and self.spaces[table.slots[place].space].retired:
-                    self.drop(table, place)
+            index = 0
+            while index < table.allocated:
+                if table.slots[index].meta and self.spaces[table.slots[index].space].retired:
+                    self.drop(table, index)
                 else:
-                    place += 1
+                    index += 1
             self.sweeping += 1
             tables -= 1
         if self.sweeping < self.partitions:
@@ -335,12 +337,12 @@ cdef class Keydir:
     # The tables
 
     def shrink(self, uint64_t slots):
-        cdef uint64_t looked = 0
-        while self.unshrunk and looked < slots:
+        cdef uint64_t examined = 0
+        while self.unshrunk and examined < slots:
             self.unshrunk -= 1
             self.shrinking = (self.shrinking + 1) % self.partitions
             try:
-                looked += shrink_table(&self.tables[self.shrinking])
+                examined += shrink_table(&self.tables[self.shrinking])
             except MemoryError:
                 # The table stays as it is.
                 break
@@ -378,7 +380,7 @@ cdef class Keydir:
         return slot if holds(slot, high, low) else NULL
 
     cdef inline void uncount(self, const Slot* slot) noexcept nogil:
-        """Take a slot out of the sums of its segment and space."""
+        """Subtract a slot from the sums of its segment and its space."""
         self.segments[slot.segment].records -= 1
         self.segments[slot.segment].unscanned -= slot.meta & SLOT_UNSCANNED != 0
         self.segments[slot.segment].live_bytes -= slot_bytes(slot)
@@ -409,7 +411,7 @@ cdef class Keydir:
             self.spaces[slot.space].live_bytes += slot_bytes(slot)
 
     cdef void drop(self, Table* table, uint64_t place, uint64_t count=1) noexcept nogil:
-        """Forget some neighbouring keys."""
+        """Remove the keys of `count` adjacent slots, starting at index `place`."""
         cdef uint64_t i
         for i in range(place, place + count):
             self.uncount(&table.slots[i])
@@ -418,14 +420,14 @@ cdef class Keydir:
         self.unshrunk = self.partitions
 
     cdef uint64_t drop_neighbours(self, const uint8_t* data, uint64_t size) noexcept nogil:
-        """Forget the key of a removal record, and those of the next removals while they are its neighbours.
+        """Drop the key of a removal record, and those of the next removals while their slots are adjacent.
 
-        Collections make long runs of slots. A run then moves once, and not once for each element.
-        Returns the number of keys that went.
+        The elements of a collection fill a long run of slots. The rest of the run is then shifted once,
+        instead of once per element. Returns the number of keys dropped.
         """
         cdef record_header header
         cdef uint64_t halves[2]
-        cdef uint64_t high, low, place = 0, count = 0
+        cdef uint64_t high, low, index = 0, count = 0
         cdef Table* table = NULL
         while (count + 1) * RECORD_HEADER <= size:
             memcpy(&header, data + count * RECORD_HEADER, RECORD_HEADER)
@@ -438,23 +440,23 @@ cdef class Keydir:
                 table = self.table_of(high)
                 if not table.used:
                     break
-                place = seek(table, high, low)
-            if not holds(&table.slots[place + count], high, low):
+                index = seek(table, high, low)
+            if not holds(&table.slots[index + count], high, low):
                 break
             count += 1
             if record_bytes(&header) != RECORD_HEADER:
                 break
         if count:
-            self.drop(table, place, count)
+            self.drop(table, index, count)
         return count
 
     cdef int take(self, uint32_t segment, const index_entry* entry, int rule) except -1:
-        """Let one record into the index if the rule says it is the newest of its key; returns whether it was."""
-        cdef uint64_t high, low, place = 0
+        """Index one record if `rule` accepts it as its key's newest. Returns whether it did."""
+        cdef uint64_t high, low, index = 0
         cdef Table* table
         cdef Slot* slot
         cdef uint64_t seq
-        cdef uint16_t space, left = 0
+        cdef uint16_t space, old_space = 0
         cdef unsigned flags = 0
         memcpy(&high, entry.digest, 8)
         memcpy(&low, entry.digest + 8, 8)
@@ -463,8 +465,8 @@ cdef class Keydir:
         table = self.table_of(high)
         slot = NULL
         if table.used:
-            place = seek(table, high, low)
-            slot = &table.slots[place]
+            index = seek(table, high, low)
+            slot = &table.slots[index]
             if not holds(slot, high, low):
                 slot = NULL
         if entry.flags & FLAG_DEAD_:
@@ -492,7 +494,7 @@ cdef class Keydir:
                     self.buried(segment, entry.seq)
                 return 0
             space = self.space_of(entry.space)
-            left = slot.space
+            old_space = slot.space
             flags |= slot.meta & SLOT_UNSCANNED
             self.uncount(slot)
         slot.high = high
@@ -502,9 +504,10 @@ cdef class Keydir:
         slot.space = space
         slot.offset = entry.offset
         self.recount(slot)
-        # Old records of a bucket that was truncated often name more spaces than there are numbers for.
-        if left and self.spaces[left].slots == 0 and not self.spaces[left].retired:
-            self.free_space(left)
+        # Free unused spaces now: old records of a bucket that was flushed often can name more spaces than
+        # there are indexes.
+        if old_space and self.spaces[old_space].slots == 0 and not self.spaces[old_space].retired:
+            self.free_space(old_space)
         return 1
 
     # Adding records
@@ -582,7 +585,7 @@ cdef class Keydir:
 
     def settle(self):
         cdef uint32_t i, dropped
-        cdef uint64_t place
+        cdef uint64_t index
         cdef int64_t before = self.keys_
         cdef Table* table
         for i in range(self.partitions):
@@ -590,13 +593,14 @@ cdef class Keydir:
                 break
             table = &self.tables[i]
             dropped = 0
-            for place in range(table.allocated):
-                if table.slots[place].meta & SLOT_REMOVED:
-                    self.uncount(&table.slots[place])
-                    table.slots[place].meta = 0
+            for index in range(table.allocated):
+                if table.slots[index].meta & SLOT_REMOVED:
+                    self.uncount(&table.slots[index])
+                    table.slots[index].meta = 0
                     dropped += 1
             if dropped:
-                # All gaps are closed at once: a collection that was deleted leaves a run of a hundred thousand.
+                # Close all gaps in one rebuild, because a deleted collection can leave a hundred thousand in
+                # a row.
                 table.used -= dropped
                 self.keys_ -= dropped
                 self.unshrunk = self.partitions
@@ -610,7 +614,7 @@ cdef class Keydir:
         cdef uint64_t high, low
         cdef Table* table
         cdef Slot* slot
-        cdef uint64_t place
+        cdef uint64_t index
         cdef bytearray mask
         cdef uint8_t* marks
         self.check_segment(segment)
@@ -633,9 +637,9 @@ cdef class Keydir:
                 table = self.table_of(high)
                 slot = NULL
                 if table.used:
-                    place = seek(table, high, low)
-                    if holds(&table.slots[place], high, low):
-                        slot = &table.slots[place]
+                    index = seek(table, high, low)
+                    if holds(&table.slots[index], high, low):
+                        slot = &table.slots[index]
                 if lines[i].flags & FLAG_REMOVED_:
                     # Before settle(), of two copies of one removal only the one in the index counts.
                     if slot == NULL or slot.meta >> 16 < lines[i].seq or (
@@ -644,7 +648,7 @@ cdef class Keydir:
                 elif slot != NULL and slot.segment == segment and slot.offset == lines[i].offset \
                         and slot.meta >> 16 == lines[i].seq:
                     if self.spaces[slot.space].retired:
-                        self.drop(table, place)
+                        self.drop(table, index)
                     elif slot.meta & SLOT_UNREADABLE or lines[i].flags & FLAG_UNREADABLE_:
                         slot.meta |= SLOT_UNREADABLE
                         marks[i] = 4
@@ -748,7 +752,8 @@ cdef class Keydir:
         cdef list found = []
         cdef Slot* slot = NULL
         for digest in list(digests):
-            # The elements of a collection come in the order of their slots. The last slot of a table is empty.
+            # A collection's elements arrive in slot order, so try the next slot first. That is safe, because
+            # the last slot of a table is always empty.
             slot = slot + 1 if slot != NULL and has_digest(slot + 1, digest) else self.slot_for(digest)
             if slot != NULL:
                 found.append(digest)
@@ -763,15 +768,15 @@ cdef class Keydir:
     # The full scan
 
     def mark_unscanned(self, uint32_t table, uint64_t slots):
-        cdef uint64_t place, looked = 0
+        cdef uint64_t index, examined = 0
         cdef Slot* slot
-        while table < self.partitions and looked <= slots:
-            for place in range(self.tables[table].allocated):
-                slot = &self.tables[table].slots[place]
+        while table < self.partitions and examined <= slots:
+            for index in range(self.tables[table].allocated):
+                slot = &self.tables[table].slots[index]
                 if slot.meta and not slot.meta & SLOT_UNSCANNED:
                     slot.meta |= SLOT_UNSCANNED
                     self.segments[slot.segment].unscanned += 1
-            looked += self.tables[table].allocated
+            examined += self.tables[table].allocated
             table += 1
         self.marking = table if table < self.partitions else 0
         return self.marking
@@ -815,16 +820,16 @@ cdef class Keydir:
     def unscanned_after(self, after, Py_ssize_t count):
         cdef Range walk
         cdef Slot* slot = NULL
-        cdef Py_ssize_t looked = 0
+        cdef Py_ssize_t examined = 0
         cdef list found = []
         self.open_range(&walk, after, b"\xff" * 16, count)
-        while looked < count * SKIPS_PER_LOOK:
+        while examined < count * SKIPS_PER_LOOK:
             slot = self.next_slot(&walk)
             if slot == NULL:
                 return found, b""
             if slot.meta & SLOT_UNSCANNED:
                 found.append(digest_of(slot))
-            looked += SKIPS_PER_LOOK if slot.meta & SLOT_UNSCANNED else 1
+            examined += SKIPS_PER_LOOK if slot.meta & SLOT_UNSCANNED else 1
         return found, digest_of(slot)
 
     cdef Slot* slot_at(self, const char* items, Py_ssize_t i, Py_ssize_t count, Py_ssize_t size) noexcept nogil:
@@ -896,13 +901,13 @@ cdef class Keydir:
 
     def entries_of(self, uint32_t segment):
         cdef uint32_t i
-        cdef uint64_t place
+        cdef uint64_t index
         cdef Slot* slot
         cdef list found = []
         self.check_segment(segment)
         for i in range(self.partitions):
-            for place in range(self.tables[i].allocated):
-                slot = &self.tables[i].slots[place]
+            for index in range(self.tables[i].allocated):
+                slot = &self.tables[i].slots[index]
                 if slot.meta and slot.segment == segment:
                     found.append((slot.offset, digest_of(slot)))
         found.sort()
@@ -1125,7 +1130,7 @@ cdef class Keydir:
         return 0
 
     cdef Slot* next_slot(self, Range* walk) noexcept nogil:
-        """Slot of the next key, NULL when there is none up to the end."""
+        """Advance a scan, and return the slot of its next key, or NULL at its end."""
         cdef Table* table
         cdef Slot* slot
         while walk.partition < self.partitions:
@@ -1143,9 +1148,10 @@ cdef class Keydir:
         return NULL
 
     cdef Slot* next_slot_in(self, Range* walk, uint32_t index) noexcept nogil:
-        """Slot of the next key of a space, NULL when there is none up to the end.
+        """Advance a scan to the next key of one space, and return its slot, or NULL at the end.
 
-        Passes over stretches in which the space has no key, and takes note of those where none is left.
+        It skips the stretches in which the space has no keys, and clears the bits of those that it finds
+        empty.
         """
         cdef Table* table
         cdef Slot* slot
@@ -1181,7 +1187,7 @@ cdef class Keydir:
         return NULL
 
     cdef bint pass_over(self, Range* walk, const uint64_t* stretches) noexcept nogil:
-        """Go to the beginning of the next stretch that has a bit; False where there is none."""
+        """Advance a scan to the start of the next stretch whose bit is set. False if there is none."""
         cdef uint32_t stretch = walk.stretch + 1
         cdef uint64_t high
         while stretch < STRETCHES and not stretches[stretch >> 6] >> (stretch & 63) & 1:
@@ -1234,21 +1240,24 @@ cdef class Keydir:
                 self.spaces[index].left_out = False
 
     cdef tuple pack(self, Range* walk, Py_ssize_t count, int64_t bytes_max, int unwanted):
-        """A page of `scan_packed`. It skips readable slots whose dead flag is `unwanted`; -1 skips none."""
+        """Build a page of `scan_packed`, skipping readable slots whose dead flag equals `unwanted`.
+
+        With -1 it skips none.
+        """
         cdef bytearray digests = PyByteArray_FromStringAndSize(NULL, 16 * count)
         cdef BatchWork heads
         cdef PageWork work
         cdef Plan* plan
         cdef Slot* slot
-        cdef Py_ssize_t first, i, planned = 0, looked = 0, skipped = 0
+        cdef Py_ssize_t first, i, planned = 0, examined = 0, skipped = 0
         cdef int64_t names = 0, values = 0
         cdef uint64_t reached[2]
         cdef bint more = True
         heads.plans = self.plans
         heads.digests = <const uint8_t*>PyByteArray_AS_STRING(digests)
-        while more and looked < count and names + values < bytes_max:
+        while more and examined < count and names + values < bytes_max:
             first = planned
-            while looked < count and planned < first + WINDOW:
+            while examined < count and planned < first + WINDOW:
                 slot = self.next_slot(walk)
                 if slot == NULL:
                     more = False
@@ -1257,9 +1266,9 @@ cdef class Keydir:
                 reached[1] = byteswap64(slot.low)
                 if <int>(slot.meta & (SLOT_DEAD | SLOT_UNREADABLE)) == unwanted and slot.meta >> 16 >= self.doubt_below:
                     skipped += 1
-                    looked += skipped % SKIPS_PER_LOOK == 0
+                    examined += skipped % SKIPS_PER_LOOK == 0
                     continue
-                looked += 1
+                examined += 1
                 if self.spaces[slot.space].left_out or self.is_garbage(slot):
                     continue
                 memcpy(PyByteArray_AS_STRING(digests) + 16 * planned, reached, 16)
