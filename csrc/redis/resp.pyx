@@ -1,12 +1,15 @@
-# The Redis protocol: parser, client buffers, reply encoders. The contract is sadik/kernels/reference/resp.py.
+# The native RESP parser, client buffers and reply encoders. They are documented in
+# sadik/kernels/reference/resp.py, and their fields in sadik/kernels/native/resp.pxd.
 #
-# Over 600 lines, because the classes share their fields: a ClientBuffer is a Parser, and Runs answers client buffers.
-# Loops without objects are in resp_text.pxd and resp_run.pxd.
+# This file is over 600 lines, because the classes share their fields: a ClientBuffer is a Parser, and Runs
+# answers client buffers. The loops that use no Python objects are in resp_text.pxd and resp_run.pxd.
 #
-# Input lies in one window: the bytes object last fed, parsed where it is, or, once a feed meets unread bytes, the parser's own
-# `store`. A command that is whole in the window is parsed in place (`take_whole`). Anything else, partial or irregular, goes to
-# `resume`, which moves finished elements out of the window and remembers where it stands, so no byte is scanned twice.
-# Long bulk strings are collected in the bytes object that will be handed out, grown as they arrive, never ahead of the sender.
+# Unread input lies in one contiguous *window*. That is the bytes object last fed, which is parsed without a
+# copy, or the parser's own buffer `store` if input arrived while earlier bytes were unread. A command that is
+# complete in the window is parsed in place (`take_whole`). A partial or irregular command goes to `resume`,
+# which moves finished elements out of the window and saves its position, so no byte is scanned twice. A long
+# bulk string is collected directly in the bytes object that will be returned. That object grows as data
+# arrives, and not because of a declared length.
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
@@ -127,7 +130,7 @@ cdef int check_prefix(Batch batch, bytes prefix) except -1:
 
 
 cdef int add_arguments(
-    Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room, list arguments, bint reads_only
+    Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t limit, list arguments, bint reads_only
 ) except -1:
     """Call `add_fast` for a command that is a list of arguments."""
     cdef Py_ssize_t i, count = len(arguments)
@@ -144,20 +147,23 @@ cdef int add_arguments(
         for i in range(count):
             item[i] = <Text>PyBytes_AS_STRING(<bytes?>arguments[i])
             length[i] = PyBytes_GET_SIZE(arguments[i])
-        return add_fast(batch, prefix, prefix_length, room, count, item, length, reads_only)
+        return add_fast(batch, prefix, prefix_length, limit, count, item, length, reads_only)
     finally:
         PyMem_Free(item)
 
 
 cdef int add_fast(
-    Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t room, Py_ssize_t count, Text* item, Py_ssize_t* length,
+    Batch batch, Text prefix, Py_ssize_t prefix_length, Py_ssize_t limit, Py_ssize_t count, Text* item,
+    Py_ssize_t* length,
     bint reads_only
 ) except -1:
-    """Add the operations of a fast-path command to the batch; returns APPENDED, C_BATCH_FULL or NOT_FAST.
+    """Add the operations of a fast-path command; returns APPENDED, C_BATCH_FULL or NOT_FAST.
 
-    A command is not divided: it may go beyond `room`, the count of operations up to which the batch is filled."""
+    A command is never split. It is added if the batch has fewer than `limit` operations, and may take the
+    batch beyond that.
+    """
     cdef int64_t numbers[2]
-    cdef Py_ssize_t at, start, behind, step, value, key, name, payload, context, size = 0, operations = 0
+    cdef Py_ssize_t at, start, keys_end, step, value, key, name, payload, context, size = 0, operations = 0
     cdef unsigned char* out
     cdef int row, kind, element, first, each
     cdef bint is_number
@@ -169,7 +175,7 @@ cdef int add_fast(
         return NOT_FAST
     kind, value, step, element = FAST_ROWS[row].kind, FAST_ROWS[row].value, FAST_ROWS[row].step, FAST_ROWS[row].element
     each, start = operations_of(row), first_of(row) + (value == SCORED)
-    behind = start + 1 if FAST_ROWS[row].arguments else count
+    keys_end = start + 1 if FAST_ROWS[row].arguments else count
     is_number = kind == ADD_KIND or (kind == SET_KIND and value == SCORED)
     key = 0
     context = PUT_HEADER_BYTES + length[2] if kind == CONTEXT_PUT_KIND else 0
@@ -181,7 +187,7 @@ cdef int add_fast(
         operations = leading_of(row)
         size = key + operations - 1
     at = start
-    while at < behind:
+    while at < keys_end:
         if length[at] > KEY_MAX or key + 1 + length[at] > RECORD_NAME_BYTES or (length[at] == 0 and not element):
             return NOT_FAST
         if value == SCORED and not to_score(item[at - 1], length[at - 1], &score):
@@ -194,7 +200,11 @@ cdef int add_fast(
         size += 16
     if size > batch.bytes_max or operations > batch.operations_max:
         return NOT_FAST
-    if batch.count >= room or operations > batch.operations_max - batch.count or size > batch.bytes_max - batch.used:
+    if (
+        batch.count >= limit
+        or operations > batch.operations_max - batch.count
+        or size > batch.bytes_max - batch.used
+    ):
         return C_BATCH_FULL
     first = <int>operations << 8
     if element:
@@ -205,7 +215,7 @@ cdef int add_fast(
             batch.repeat(MAKE_KIND, row, 1)
         first = 0
     at = start
-    while at < behind:
+    while at < keys_end:
         name = (key + 1 if element else prefix_length + 2) + length[at]
         payload = 8 if is_number else length[at + value] if value else 0
         out = <unsigned char*>batch.reserve(name + context + payload + (16 if FAST_ROWS[row].reply == AS_RANGE else 0))
@@ -314,7 +324,7 @@ cdef class Parser:
         self.end = PyBytes_GET_SIZE(data)
 
     cdef int join(self, Text data, Py_ssize_t length) except -1:
-        """Append to the unread bytes in the store, moving them there first when the window is a fed object."""
+        """Append input to the unread bytes in `store`, first copying those there if they are in `held`."""
         cdef Py_ssize_t unread = self.end - self.position
         if self.held is not None:
             self.reserve(unread + length)
@@ -323,8 +333,8 @@ cdef class Parser:
             self.window = self.store
             self.position = 0
         elif self.store_bytes - self.end < length:
-            # Unread bytes move to the front only if as many were read before them. Otherwise the store grows. So the
-            # total cost is linear.
+            # Compact only if at least as many bytes were consumed as are unread, and otherwise grow the
+            # store. This keeps the total cost linear.
             self.reserve(unread + length if unread <= self.position else self.store_bytes + length)
             self.window = self.store
             memmove(self.store, self.store + self.position, unread)
@@ -541,7 +551,7 @@ cdef class Parser:
         return AGAIN
 
     cdef int resume(self) except -1:
-        """Move further elements of the command under way out of the window."""
+        """Continue parsing an incomplete command, moving its finished elements into `partial`."""
         cdef Py_ssize_t length, unread
         cdef Text text
         while self.missing:
@@ -630,8 +640,8 @@ cdef class Parser:
     cdef int hand_out(self, list arguments) except -1:
         cdef Text name = <Text>PyBytes_AS_STRING(arguments[0])
         cdef Py_ssize_t length = PyBytes_GET_SIZE(arguments[0])
-        # A web page can make a browser send HTTP to this port. Its request has these lines, and its body must never
-        # run.
+        # A web page can make a browser send HTTP to this port. Such a request contains these lines, and its
+        # body must never run as commands.
         if is_word(name, length, b"post", 4) or is_word(name, length, b"host:", 5):
             self.fail("")
         self.arguments = arguments
@@ -640,7 +650,7 @@ cdef class Parser:
     # ---- lines ----
 
     cdef Py_ssize_t find(self, unsigned char mark) noexcept:
-        """Offset of `mark` in the line at `position`; -1 when it has not come, -2 when the line is too long for it to come."""
+        """The offset of `mark` in the line at `position`; -1 if not received, -2 if the line is too long."""
         cdef Py_ssize_t unread = self.end - self.position
         cdef Py_ssize_t reach = unread if unread <= LINE_MAX else LINE_MAX + 1
         cdef Text line = self.window + self.position
@@ -671,7 +681,10 @@ cdef class Parser:
         return line + offset + 2
 
     cdef int bulk_header(self, Py_ssize_t* length) except -1:
-        """Consume the length line of an element; 0 when it has not all come. Limits are checked before anything is allocated for it."""
+        """Consume the length line of an element, or return 0 if it is incomplete.
+
+        Limits are checked before anything is allocated for the element.
+        """
         cdef Text line = self.window + self.position
         cdef Text after = NULL
         if self.position < self.end and line[0] == c'$':
@@ -694,7 +707,7 @@ cdef class Parser:
         return 1
 
     cdef int take_line(self) except -1:
-        """An inline command: a line of words as a shell would split them."""
+        """Parse an inline command: a line of words, split as a shell would."""
         cdef Py_ssize_t offset = self.find(10)
         cdef Py_ssize_t length = offset
         cdef Text line = self.window + self.position
@@ -729,7 +742,7 @@ def add_command(Batch batch not None, bytes prefix not None, list arguments not 
 
 
 cdef int open_commands(Batch batch, Answers* out) except -1:
-    """Lay `out` over the operations of a batch, which need not be linked yet."""
+    """Point `out` at the input columns of a batch, which need not be linked yet."""
     batch.check_filled()
     out.kinds = <const uint8_t*>PyByteArray_AS_STRING(batch.kinds)
     out.commands = <const int32_t*>PyByteArray_AS_STRING(batch.commands)
@@ -754,7 +767,7 @@ cdef int open_answers(Batch batch, bint resp3, int64_t now_ms, Answers* out) exc
 
 
 cdef Py_ssize_t measure(Batch batch, const Answers* answers, Py_ssize_t first, Py_ssize_t stop) except -2:
-    """Bytes of a run's replies; -1 where an operation was not done."""
+    """The length of a run's replies, or -1 if an operation did not complete."""
     cdef Py_ssize_t total
     if not 0 <= first <= stop <= batch.count:
         raise ValueError(f"{first} to {stop} is not a run of operations")
@@ -780,13 +793,13 @@ def encode_run(Batch batch not None, Py_ssize_t first, Py_ssize_t stop, bint res
 
 def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
     cdef Answers answers
-    cdef Py_ssize_t behind, i, start, own
+    cdef Py_ssize_t command_end, i, start, key_end
     cdef int64_t ttl_ms
     cdef int64_t span[2]
     cdef int row, kind
     cdef double score = 0
     cdef bytes name, payload
-    cdef list words, found = []
+    cdef list words, commands = []
     open_commands(batch, &answers)
     if not 0 <= first <= stop <= batch.count:
         raise ValueError(f"{first} to {stop} is not a run of operations")
@@ -794,17 +807,17 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
         row = answers.commands[first] & 255
         if row >= ROWS:
             raise ValueError("an operation is of no command")
-        behind = command_stop(&answers, first, stop)
+        command_end = command_stop(&answers, first, stop)
         words = [FAST_PATH[row].upper().encode()]
-        start, own, kind = first, 0, FAST_ROWS[row].kind
+        start, key_end, kind = first, 0, FAST_ROWS[row].kind
         if FAST_ROWS[row].element:
-            # A part of a command begins with an element, whose name begins with that of its key.
+            # A partial command begins with an element, so take the key from the element's name.
             name = batch.name(first)
-            own = 3 + <Py_ssize_t>name[0]
-            words.append(name[own : own + int.from_bytes(name[own - 2 : own], "big")])
-            own += len(words[1]) + 1
+            key_end = 3 + <Py_ssize_t>name[0]
+            words.append(name[key_end : key_end + int.from_bytes(name[key_end - 2 : key_end], "big")])
+            key_end += len(words[1]) + 1
             start += leading_of(row) if answers.kinds[first] == KEY_KIND else 0
-        for i in range(start, behind, operations_of(row)):
+        for i in range(start, command_end, operations_of(row)):
             name = batch.name(i)
             if kind == SCORE_KIND:
                 words.append(batch.payload(i))
@@ -814,7 +827,7 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
                     raise ValueError("an operation is of no command")
                 memcpy(&score, PyBytes_AS_STRING(payload), 8)
                 words.append(repr(score).encode())
-            words.append(name[own if own else 3 + <Py_ssize_t>name[0]:])
+            words.append(name[key_end if key_end else 3 + <Py_ssize_t>name[0]:])
             if kind == CONTEXT_PUT_KIND:
                 payload = batch.payload(i)
                 cut = PUT_HEADER_BYTES + int.from_bytes(payload[:4], "little")
@@ -822,8 +835,8 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
             elif has_text(kind) and FAST_ROWS[row].value > 0:
                 words.append(batch.payload(i + operations_of(row) - 1))
             elif kind == ADD_KIND:
-                # The variants of a command are given in one form.
-                words[0] = b"HINCRBY" if own else b"INCRBY"
+                # INCR, DECR and DECRBY all become INCRBY.
+                words[0] = b"HINCRBY" if key_end else b"INCRBY"
                 words.append(b"%d" % int.from_bytes(batch.payload(i), sys.byteorder, signed=True))
         if FAST_ROWS[row].reply == AS_CLAIMED:
             words.append(b"NX")
@@ -836,9 +849,9 @@ def commands_of(Batch batch not None, Py_ssize_t first, Py_ssize_t stop):
             if range_of(&answers, first, span) < 0:
                 raise ValueError("a range lies outside of data")
             words += [b"%d" % span[0], b"%d" % span[1]]
-        found.append((first, behind, words))
-        first = behind
-    return found
+        commands.append((first, command_end, words))
+        first = command_end
+    return commands
 
 
 cpdef bytes bulk(value):
@@ -888,7 +901,7 @@ cpdef bytes bulk_array(list items):
 
 cpdef bytes decimal(int64_t number):
     cdef unsigned char text[24]
-    # The digits stand between the mark and the line end of a reply.
+    # Format an integer reply, and strip its marker and CRLF.
     return PyBytes_FromStringAndSize(<char*>text + 1, number_reply(c":", number, text) - 3)
 
 
@@ -1044,11 +1057,11 @@ cdef class Runs:
 
     cpdef tuple take_counts(self):
         cdef int row
-        cdef list found = []
+        cdef list counts = []
         for row in range(ROWS):
             if self.counts.commands[row]:
-                found.append((FAST_PATH[row], self.counts.commands[row]))
-        result = found, self.counts.hits, self.counts.misses
+                counts.append((FAST_PATH[row], self.counts.commands[row]))
+        result = counts, self.counts.hits, self.counts.misses
         memset(&self.counts, 0, sizeof(Counts))
         return result
 
@@ -1060,7 +1073,7 @@ cdef class Runs:
         cdef Answers answers
         cdef ClientBuffer lane
         cdef bytes replies
-        cdef list rest = [], needing = [], uneven = []
+        cdef list rest = [], need_attention = [], unanswered = []
         open_answers(batch, False, now_ms, &answers)
         # All runs are checked first, so that an invalid one raises before any client is answered.
         for number in numbers:
@@ -1073,7 +1086,7 @@ cdef class Runs:
             answers.resp3 = lane.resp3
             length = measure(batch, &answers, first, stop)
             if length < 0:
-                uneven.append(number)
+                unanswered.append(number)
                 continue
             if length <= REPLIES_ON_STACK_MAX:
                 out = on_stack
@@ -1087,11 +1100,11 @@ cdef class Runs:
             sent += taken
             if lane.waiting:
                 if lane.needs_attention:
-                    needing.append(lane.owner)
+                    need_attention.append(lane.owner)
                 else:
                     lane.waiting = False
                     lane.is_fast = True
-        return commands, sent, rest, needing, uneven
+        return commands, sent, rest, need_attention, unanswered
 
 
 cpdef tuple take_fast(list lanes, Batch batch, Py_ssize_t room, Runs runs):

@@ -1,10 +1,12 @@
-# Routes the operations of a batch to nodes, and counts their replies. The contract is sadik/kernels/reference/quorum.py.
+# Native quorum coordination: routes the operations of a batch to nodes, and counts their replies.
+# sadik/kernels/reference/quorum.py documents it, and defines place, share, owner and run.
 #
-# Each operation counts its replies for several replica sets: all asked nodes, and the primaries among them. A moving
-# partition adds these two sets for its next replicas. A local quorum adds its voters, and `each` adds every site. An
-# operation is decided when each set has its quorum, or when one set can no longer reach it.
+# Each operation counts its replies in several replica sets: all asked nodes, and the primaries among them. A
+# partition that is being rebalanced adds these two sets for its next replicas. A local quorum adds its
+# voters, and `each` adds every site. An operation is decided when each set has its quorum, or when one set
+# can no longer reach it.
 #
-# Above 600 lines because routing, asking and counting all work on the same counts of one class.
+# This file is over 600 lines, because routing, asking and counting all work on the same counts of one class.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -207,7 +209,7 @@ cdef class Tally:
         PyMem_Free(self.replies)
 
     cdef int count_sets(self, Py_ssize_t sets) except -1:
-        """Make room to count at least `sets` replica sets."""
+        """Widen `replies` to hold counts for at least `sets` replica sets per operation."""
         cdef Py_ssize_t i
         cdef Replies* wider
         if sets <= self.sets:
@@ -232,7 +234,7 @@ cdef class Tally:
         return table.updaters[partition]
 
     cdef int hold_updates(self, Py_ssize_t first, Py_ssize_t stop, Table table) except -1:
-        """Find the keys whose updates have no coordinator now, or were forwarded to the wrong one."""
+        """Mark as held the keys whose updates have no updater now, or were forwarded to the wrong node."""
         cdef const uint8_t* digests = <const uint8_t*>PyByteArray_AS_STRING(self.batch.digests)
         cdef Py_ssize_t i
         cdef int updater
@@ -258,8 +260,8 @@ cdef class Tally:
         cdef const uint16_t* next_asked
         cdef Replies* replies
         cdef const Local* local
-        cdef int coordinator, bit, farthest = 0, found = 0
-        cdef bint write, own, short, updates, is_strict
+        cdef int coordinator, bit, farthest = 0, bits = 0
+        cdef bint write, own, lacks_quorum, updates, is_strict
         self.batch.check()
         if not 0 <= first <= stop <= self.count:
             raise ValueError(f"{first} to {stop} is not a stretch of {self.count} operations")
@@ -293,23 +295,25 @@ cdef class Tally:
             owners = table.primaries + partition * table.n
             asked = table.reachable + partition * table.n
             coordinator = self.coordinator_of(i, table, partition)
-            short = coordinator == NOBODY
+            lacks_quorum = coordinator == NOBODY
             is_strict = updates or table.sites.count > 1
-            if not short:
+            if not lacks_quorum:
                 local = local_of(table, partition, write)
                 set_needs(replies, 0, &table.sites, local, owners, table.n, w if write else r, pw if write else pr)
                 need_primaries(replies, 0, owners, asked, table.n, not write, is_strict)
                 farthest = farthest_asked(replies, self.sets, 0, &table.sites, local, owners, asked, table.n)
-                short = farthest == MOST_SITES
+                lacks_quorum = farthest == MOST_SITES
             if write and table.next_n and coordinator != NOBODY:
                 next_owners = table.next_primaries + partition * table.next_n
                 next_asked = table.next_reachable + partition * table.next_n
                 local = table.next_local + partition if table.next_local != NULL else NULL
                 set_needs(replies, 1, &table.sites, local, next_owners, table.next_n, next_w, next_pw)
                 need_primaries(replies, 1, next_owners, next_asked, table.next_n, False, is_strict)
-                short |= farthest_asked(replies, self.sets, 1, &table.sites, local, next_owners, next_asked, table.next_n) == MOST_SITES
+                lacks_quorum |= farthest_asked(
+                    replies, self.sets, 1, &table.sites, local, next_owners, next_asked, table.next_n
+                ) == MOST_SITES
             bit = 0
-            if short:
+            if lacks_quorum:
                 places[i], bit = AT_END, FOUND_NO_QUORUM
             elif source == FROM_READER:
                 own = has(owners, table.n, table.me) or has(asked, table.n, table.me)
@@ -335,14 +339,14 @@ cdef class Tally:
                     places[i] = AT_END
                     (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = AGAIN_STATUS
                     continue
-            found |= bit
+            bits |= bit
             if updates and write and places[i] == AT_HERE:
-                found |= FOUND_UPDATES
+                bits |= FOUND_UPDATES
             if places[i] == AT_END:
                 (<uint8_t*>PyByteArray_AS_STRING(self.batch.status))[i] = FAILED_STATUS
             elif farthest > 0:
-                found |= FOUND_CROSS_SITE
-        return found
+                bits |= FOUND_CROSS_SITE
+        return bits
 
     # ---- requests ----
 
@@ -362,13 +366,13 @@ cdef class Tally:
         cdef int32_t* slots
         cdef Table table
         cdef bint write, own, is_spare
-        cdef list found
+        cdef list requests
         self.batch.check()
         if self.asked:
             raise ValueError("the batch has been sent already")
         for _, _, table in self.tables:
             nodes = max(nodes, table.nodes)
-        # The first share of each kind and node.
+        # For each kind of share and each node, the head of its linked list in `shares`.
         slots = <int32_t*>PyMem_Malloc(4 * KINDS * (nodes + 1))
         if slots == NULL:
             raise MemoryError
@@ -389,7 +393,8 @@ cdef class Tally:
                     self.waiting += 1
                     self.state[i] = WAITS
                     if made[i + 1] == made[i] if write else status[i] > NOTHING_STATUS or self.knows_enough:
-                        # The own replica has refused it, has nothing to write, or knows the answer.
+                        # Nothing to wait for: the local replica refused it, wrote nothing, or has read a
+                        # quorum.
                         memset(self.replies + i * self.sets, 0, self.sets * sizeof(Replies))
                         continue
                     owners = table.primaries + partition * table.n
@@ -402,7 +407,8 @@ cdef class Tally:
                         own = has(owners, table.n, table.me)
                         sets = IN_ALL | (IN_PRIMARIES if own else 0)
                         if next_n and has(next_asked, next_n, table.me):
-                            # A fallback writes hints, even if it is a primary among the next replicas.
+                            # A fallback stored the write as a hint, so it is no primary even among the next
+                            # replicas.
                             sets |= IN_NEXT | (IN_NEXT_PRIMARIES if own and has(next_owners, next_n, table.me) else 0)
                         sets = self.with_site(sets, table, partition, own_copy(&table.sites, owners, asked, table.n, table.me), table.me, write)
                         if write and pending:
@@ -424,7 +430,7 @@ cdef class Tally:
                             if write and owners[j] != table.me and owners[j] != NOBODY:
                                 self.add(slots, nodes, IS_MISSING, owners[j], -1, 0, i)
                             continue
-                        # Both bits of a replica set are next to each other.
+                        # The PRIMARIES bit of a replica set is one above its ALL bit, so a shift adds it.
                         sets |= IN_ALL
                         sets = self.with_site(sets | sets << 1 if asked[j] == owners[j] else sets, table, partition, owners[j], asked[j], write)
                         if write:
@@ -444,8 +450,9 @@ cdef class Tally:
                         if next_owners[j] == NOBODY or has_pair(owners, asked, table.n, next_owners[j], next_asked[j]):
                             continue
                         if next_asked[j] == NOBODY or next_asked[j] == table.me:
-                            # If this node is a fallback, its own copy counts, and the hint names the owner. An owner
-                            # without a fallback among the current replicas has that hint already.
+                            # If this node is the fallback, its own copy counts, and the owner gets a hint. An
+                            # owner that is also a current replica without a fallback is listed as MISSING
+                            # already.
                             if not has_pair(owners, asked, table.n, next_owners[j], NOBODY):
                                 self.add(slots, nodes, IS_MISSING, next_owners[j], -1, 0, i)
                         elif next_asked[j] == next_owners[j]:
@@ -456,9 +463,9 @@ cdef class Tally:
                             self.add(slots, nodes, TO_HINT, next_asked[j], next_owners[j], sets, i)
         finally:
             PyMem_Free(slots)
-        found = []
+        requests = []
         for i in range(self.share_count):
-            found.append((
+            requests.append((
                 self.shares[i].what, self.shares[i].node, self.shares[i].owner, self.shares[i].sets,
                 PyBytes_FromStringAndSize(<const char*>self.shares[i].index, 4 * self.shares[i].count),
             ))
@@ -468,7 +475,7 @@ cdef class Tally:
                 self.look(i, run)
                 i += 1
             run += 1
-        return found
+        return requests
 
     cdef inline uint64_t with_site(self, uint64_t sets, Table table, Py_ssize_t partition, int owner, int node, bint write) noexcept:
         """Add the replica sets of `local` and `each` in which a node's reply for an owner counts."""
