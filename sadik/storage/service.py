@@ -1,15 +1,17 @@
-"""Decides when the engine syncs, and which writes wait for that. There are three modes:
+"""The fsync policy: decides when the engine syncs, and which writes wait for that.
+
+Writers pass the engine's *ticket*, the sequence number of their write. There are three modes:
 
 * ``always``: a write is acknowledged after a sync, so a power cut loses none. One sync serves all writes that
   came before its start (group commit).
-* ``interval``: a write is acknowledged at once, and a sync begins every ``interval_ms``. A power cut may take
+* ``interval``: a write is acknowledged at once, and a sync begins every ``interval_ms``. A power cut may lose
   the writes since the start of the last finished sync.
-* ``never``: a write is acknowledged at once, and no timer syncs it. A power cut may take all that the
+* ``never``: a write is acknowledged at once, and no timer syncs it. A power cut may lose all that the
   operating system has not written yet.
 
-In every mode the death of the process alone loses nothing acknowledged. After a failed sync nothing is
-acknowledged any more: those who wait are told "unknown", and the engine refuses writes until it is opened
-again.
+In every mode, a crash of the process alone loses no acknowledged write. After a failed sync nothing is
+acknowledged any more: waiting writers get an error that says that the outcome is unknown, and the engine
+rejects writes until it is opened again.
 """
 
 from __future__ import annotations
@@ -60,6 +62,9 @@ class _PendingSync:
 
 class SyncService:
     """Runs an engine's syncs off the event loop, one at a time.
+
+    There are three ways to wait for a ticket. ``durable`` waits if a sync must precede the acknowledgement,
+    ``secure`` waits unless the mode is ``never``, and ``on_disk`` always waits.
 
     Attributes:
         is_always_awaited: The mode is ``always``.
@@ -143,7 +148,7 @@ class SyncService:
 
     async def all_on_disk(self) -> None:
         """Return once all earlier writes survive a power cut. Raises as ``on_disk``."""
-        # A sync that runs already may have begun before the last write.
+        # A sync that is already running may have begun before the last write, so wait for one more.
         for _ in range(1 if self._running is None else 2):
             if self._running is None:
                 self._begin()
