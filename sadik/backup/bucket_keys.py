@@ -1,7 +1,7 @@
 """Reads one bucket of a backup key by key, as a client would have seen it.
 
-A key is the merge of all its replicas and hints. A hint log is ordered by the owners of its hints, so the
-bucket's hints are first merged into a temporary log, which is ordered like the data.
+A key's version set is the merge of all its replicas and hints. A hint log is ordered by the target nodes of
+its hints, so the bucket's hints are first merged into a temporary log, which is ordered like the data.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Element(NamedTuple):
 
 
 class BackedUpKey(NamedTuple):
-    """The record of a key, which may be deleted or expired, and the way to its elements."""
+    """The record of a key, which may be deleted or expired, and a reader for its elements."""
 
     item: Item
     read: Reader
@@ -54,7 +54,7 @@ class BackedUpKey(NamedTuple):
 
     @property
     def position(self) -> float:
-        """The part of all digests that comes before this key, from 0 to 1."""
+        """The fraction of the digest range that comes before this key, from 0 to 1."""
         return int.from_bytes(self.item[0][:4]) / (1 << 32)
 
     def values(self, view: typed.View, now_ms: int) -> list[versions.Value]:
@@ -64,7 +64,8 @@ class BackedUpKey(NamedTuple):
             base = view.value or versions.Value(0, 0, 0, 0, -1, b"", b"")
             return [base._replace(payload=amounts.shown(view) or b"", expires_at_ms=view.expires_at_ms)]
         if view.value is None:
-            # A concurrent delete spares its siblings, but an expired key must not show an older value.
+            # A concurrent delete leaves its siblings visible, but an expired key must not show an older
+            # value.
             newest = max(versions.decode(stored)[1], key=lambda value: value.stamp)
             if newest.flags != versions.TOMBSTONE or newest.kind == typed.EXPIRED:
                 return []
@@ -77,22 +78,22 @@ class BackedUpKey(NamedTuple):
             record for record in self.read(*range_of(self.item[0]), ELEMENTS) if record[1].startswith(prefix)
         )
         for _, name, stored in self._by_name(records) if view.kind >= typed.LIST else records:
-            shown = typed.look(stored, view.bottom, now_ms, True)
-            if (value := amounts.shown(shown, view.kind)) is not None:
-                yield Element(name[len(prefix) :], value, shown.expires_at_ms)
+            element_view = typed.look(stored, view.bottom, now_ms, True)
+            if (value := amounts.shown(element_view, view.kind)) is not None:
+                yield Element(name[len(prefix) :], value, element_view.expires_at_ms)
 
     def _by_name(self, records: Iterable[Item]) -> Iterator[Item]:
-        """Sort records, which come in the order of their digests. Those beyond a limit are read twice."""
+        """Sort records by name instead of digest. Those beyond a memory limit are read a second time."""
         index, size = [], 0
         for record_digest, name, stored in records:
             size += len(stored)
             index.append((name, record_digest, stored if size <= _SORTED_BYTES_MAX else None))
-        for name, record_digest, kept in sorted(index):
-            if kept is None:
+        for name, record_digest, buffered in sorted(index):
+            if buffered is None:
                 before = (int.from_bytes(record_digest) - 1).to_bytes(len(record_digest))
                 yield from self.read(before, record_digest, ELEMENTS)
             else:
-                yield record_digest, name, kept
+                yield record_digest, name, buffered
 
 
 def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, None, None]:
@@ -102,30 +103,30 @@ def keys_in(contents: BackupContents, bucket: Bucket) -> Generator[BackedUpKey, 
             yield from (BackedUpKey(item, read) for item in read(after, last, 0))
         return
     with (
-        scratch_directory(contents.places[0]) as place,
-        explaining_full_disk(place),
-        closing(LogEngine.open(place, reserve_bytes=0)) as log,
+        scratch_directory(contents.places[0]) as scratch,
+        explaining_full_disk(scratch),
+        closing(LogEngine.open(scratch, reserve_bytes=0)) as log,
     ):
         _merge_hints(_hints_of(contents, bucket), log)
         read = contents.merged.reader(bucket.name, [(log, _HINTED_SPACE)])
         for key_digest, name, stored in read(b"", LAST_DIGEST, 0):
-            shown = versions.keep_newest(stored) if bucket.properties.lww else stored
-            yield BackedUpKey((key_digest, name, shown), read)
+            visible = versions.keep_newest(stored) if bucket.properties.lww else stored
+            yield BackedUpKey((key_digest, name, visible), read)
 
 
 def _hints_of(contents: BackupContents, bucket: Bucket) -> Iterator[Item]:
     """The hints of a bucket. Those from before a conversion get the digests that their keys have now."""
     digest_of = None
     for page in (page for log in contents.hints for page in hinted_items(log)):
-        for place, name, stored in page:
+        for key_digest, name, stored in page:
             if name.startswith(bucket.prefix):
                 if bucket.generation and digest_of is None:
                     digest_of = _placement_of(contents.places[0], bucket)
-                yield digest_of(name) if digest_of else place, name, stored
+                yield digest_of(name) if digest_of else key_digest, name, stored
 
 
 def _placement_of(directory: str, bucket: Bucket) -> Callable[[bytes], bytes]:
-    """The function from the names of a bucket's records to their digests, in the cluster of a directory."""
+    """Return the function from a bucket's record names to their digests in the backup's cluster."""
     path = f"{directory}/{identity.FILE_NAME}"
     check_file(path)
     try:
@@ -138,7 +139,7 @@ def _placement_of(directory: str, bucket: Bucket) -> Callable[[bytes], bytes]:
 
 
 def _merge_hints(hints: Iterable[Item], log: Engine) -> None:
-    for place, name, stored in hints:
+    for key_digest, name, stored in hints:
         space = _HINTED_SPACE | (ELEMENTS if key_bytes(name) < len(name) else 0)
-        known = log.get(place)
-        log.put(place, name, versions.merge(known, stored) if known else stored, space)
+        known = log.get(key_digest)
+        log.put(key_digest, name, versions.merge(known, stored) if known else stored, space)

@@ -42,24 +42,24 @@ def opened_backup(
         WrongFormat: The directory is no backup, or none of its data logs can be read.
         StorageError, OSError: The directory cannot be read.
     """
-    places = copies_in(SystemFiles(), directory)
+    directories = copies_in(SystemFiles(), directory)
     data: list[Engine] = []
     hints: list[Engine] = []
     damages: list[Finding] = []
     with ExitStack() as stack:
-        for place in places:
-            for log, found in zip(LOGS, (data, hints), strict=True):
-                on_log(path := f"{place}/{log}")
+        for process_directory in directories:
+            for log, engines in zip(LOGS, (data, hints), strict=True):
+                on_log(path := f"{process_directory}/{log}")
                 try:
-                    # ``Merged`` accepts the loss of a log of data, once it has taken note of it.
-                    engine = stack.enter_context(opened(path, accept_loss=found is hints))
+                    # ``Merged`` accepts a data log's loss itself, after it has taken note of the loss.
+                    engine = stack.enter_context(opened(path, accept_loss=engines is hints))
                 except StorageError as error:
                     damages.append(Finding(path, str(error)))
                     continue
                 damages += damages_of(path, engine)
-                found.append(engine)
+                engines.append(engine)
         for damage in damages:
             on_damage(damage)
         if not data:
             raise WrongFormat(f"nothing in {directory} can be read")
-        yield BackupContents(places, Merged(data), hints, damages)
+        yield BackupContents(directories, Merged(data), hints, damages)

@@ -105,7 +105,7 @@ def manifest_digest(data: bytes) -> str:
 
 
 def check_manifest(files: Files, directory: str, copy: NodeCopy, log: str) -> str:
-    """Compare a log's manifest with its digest in ``BACKUP``. Returns the fault, or "" if they match."""
+    """Compare a log's manifest with its digest in ``BACKUP``. Returns the problem, or "" if none."""
     path = f"{directory}/{copy.directory}/{log}/{MANIFEST_FILE}"
     if not files.exists(path):
         return "it is missing"
@@ -152,10 +152,10 @@ def copies_in(files: Files, directory: str) -> list[str]:
     check_file(f"{directory}/{process_directories.FILE_NAME}")
     record = process_directories.read(files, directory)
     numbers = {1, *process_directories.found_in(files, directory), *(record.directories if record else ())}
-    places = [process_directories.directory_of(directory, number) for number in sorted(numbers)]
-    if lost := [place for place in places if not files.exists(f"{place}/{identity.FILE_NAME}")]:
+    directories = [process_directories.directory_of(directory, number) for number in sorted(numbers)]
+    if lost := [path for path in directories if not files.exists(f"{path}/{identity.FILE_NAME}")]:
         raise WrongFormat(f"{lost[0]} is missing or empty, and holds a part of this node's data")
-    return places
+    return directories
 
 
 def origin_of(files: Files, directory: str, log: Engine) -> tuple[str, int]:

@@ -1,7 +1,12 @@
-"""The exact buckets of a backup. Each partition comes from one copy, the sound one with the highest position.
+"""Reads the strongly consistent buckets of a backup, taking each partition from a single replica.
 
-A merge of the copies would be wrong. An exact bucket keeps no tombstones, so a replica that lags would bring
-deleted keys back.
+Merging the replicas (``merging.py``) would be wrong. A strongly consistent bucket keeps no tombstones, so a
+replica that lags would bring deleted keys back. Instead, the intact copy with the highest replication
+position is chosen.
+
+A copy's *condition* is ``SOUND`` (intact), ``DOUBTED`` (it may have lost records) or ``INCOMPLETE``
+(unusable); see ``features/consistent/voting.py``. A large collection is restored in several *pieces*, each
+with the key's record and some of its elements.
 """
 
 from __future__ import annotations
@@ -28,11 +33,11 @@ SALVAGED: Final = "the backup has no sound copy, and the best copy may lack writ
 BEHIND: Final = "the newest copy is not sound, and the sound copy may lack writes"
 
 Reader = Callable[[bytes, bytes, int], Iterable[Item]]
-"""Gives a bucket's keys (0) or ``ELEMENTS`` after one digest and up to another, in the order of digests."""
+"""Reads a bucket's keys (0) or ``ELEMENTS`` after one digest and up to another, in digest order."""
 
 
 class MissingPartitions(NamedTuple):
-    """Partitions of an exact bucket that may be incomplete in a backup. An empty list stands for all."""
+    """Strongly consistent partitions that may be incomplete in a backup. An empty list means all."""
 
     bucket: bytes
     partitions: list[int]
@@ -56,7 +61,7 @@ class _LogPartition(NamedTuple):
 
 
 class ExactCopies:
-    """The copies of all exact partitions in some logs.
+    """The copies of all strongly consistent partitions in some logs.
 
     Attributes:
         gaps: The incomplete partitions that ``choose`` has found.
@@ -72,7 +77,7 @@ class ExactCopies:
         self._copies: dict[bytes, dict[int, list[_LogPartition]]] = {}
 
     def add(self, engine: Engine, buckets: BucketRegistry, *, has_lost: bool) -> None:
-        """Add the copies of exact partitions that one log holds. Raises ``CorruptRecord``.
+        """Add one log's copies of strongly consistent partitions. Raises ``CorruptRecord``.
 
         Args:
             buckets: The log's own buckets, before any merge with those of other logs.
@@ -80,14 +85,14 @@ class ExactCopies:
         """
         exact = [bucket for bucket in buckets.by_name.values() if bucket.is_exact]
         stored = dict(engine.system_items()) if exact else {}
-        strays = _unreadable_without_bucket(engine) if exact else []
+        unattributed = _unreadable_without_bucket(engine) if exact else []
         for bucket in exact:
             states = stored_states(stored, bucket.space)
             shift = 16 - (len(states).bit_length() - 1)
-            doubted = {int.from_bytes(digest[:2], "big") >> shift for digest in strays}
+            unverified = {int.from_bytes(digest[:2], "big") >> shift for digest in unattributed}
             copies = self._copies.setdefault(bucket.name, {})
             for partition, (position, condition) in states.items():
-                best = DOUBTED if has_lost or partition in doubted else SOUND
+                best = DOUBTED if has_lost or partition in unverified else SOUND
                 copy = _LogPartition(min(condition, best), position, engine, bucket.space)
                 copies.setdefault(partition, []).append(copy)
 
@@ -112,7 +117,7 @@ class ExactCopies:
             yield from packets_of(self._pieces(name, number, len(names)))
 
     def plain_packets(self, name: bytes) -> Iterator[tuple[int, bytes]]:
-        """The packets of a bucket that has become plain since the backup."""
+        """Return the packets of a bucket that has become eventually consistent since the backup."""
         return packets_of(
             (Piece((*piece.key[:2], marked(piece.key[2], is_unfinished=False)), piece.elements), is_last)
             for piece, is_last in self._pieces(name, 0, 1)
@@ -141,13 +146,13 @@ class ExactCopies:
         while page := engine.scan(after, last, PACKET_RECORDS, PACKET_BYTES, space):
             after = page[-1].digest
             for entry in page:
-                found = (
+                readable = (
                     entry
                     if entry.value is not None
                     else self._read_from_other_copies(copies[1:], entry.digest)
                 )
-                if found is not None and found.value is not None:
-                    yield found.digest, found.name, found.value
+                if readable is not None and readable.value is not None:
+                    yield readable.digest, readable.name, readable.value
 
     def _read_from_other_copies(self, copies: Sequence[_LogPartition], digest: bytes) -> Entry | None:
         """Read a record from another copy at the same position.
@@ -155,9 +160,9 @@ class ExactCopies:
         Returns None if that copy has no such record, or if no copy can read it.
         """
         for copy in copies:
-            found = copy.engine.entries(digest)
-            if not found or found[0].value is not None:
-                return next((one for one in found if one.space & ~ELEMENTS == copy.space), None)
+            entries = copy.engine.entries(digest)
+            if not entries or entries[0].value is not None:
+                return next((entry for entry in entries if entry.space & ~ELEMENTS == copy.space), None)
         self.unreadable.add(digest)
         return None
 
@@ -172,16 +177,16 @@ def pieces_in(read: Reader, after: bytes, last: bytes) -> Iterator[tuple[Piece, 
         size = _size([key])
         view = typed.look(stored, 0, 0)
         for item in read(*range_of(digest), ELEMENTS) if view.kind else ():
-            shown = typed.look(item[2], view.bottom, 0, True)
-            is_gone = shown.value is None and shown.total is None
+            element_view = typed.look(item[2], view.bottom, 0, True)
+            is_gone = element_view.value is None and element_view.total is None
             if is_gone or not item[1].startswith(name + bytes((view.kind,))):
                 continue
-            more = _size([item])
-            if elements and (len(elements) >= PACKET_RECORDS or size + more > PACKET_BYTES):
+            item_size = _size([item])
+            if elements and (len(elements) >= PACKET_RECORDS or size + item_size > PACKET_BYTES):
                 yield Piece((digest, name, marked(stored, is_unfinished=True)), elements), False
                 elements, size = [], _size([key])
             elements.append(item)
-            size += more
+            size += item_size
         yield Piece(key, elements), True
 
 
@@ -190,12 +195,12 @@ def packets_of(pieces: Iterable[tuple[Piece, bool]]) -> Iterator[tuple[int, byte
     items: list[Item] = []
     size = 0
     for piece, is_last in pieces:
-        more = _size(piece.records)
-        if items and size + more > PACKET_BYTES:
+        piece_size = _size(piece.records)
+        if items and size + piece_size > PACKET_BYTES:
             yield len(items), encode_items(items, EXCHANGE)
             items, size = [], 0
         items += piece.records
-        size += more
+        size += piece_size
         if not is_last or len(items) >= PACKET_RECORDS:
             yield len(items), encode_items(items, EXCHANGE)
             items, size = [], 0
@@ -204,7 +209,7 @@ def packets_of(pieces: Iterable[tuple[Piece, bool]]) -> Iterator[tuple[int, byte
 
 
 def _rank(copy: _LogPartition) -> tuple[bool, bool, Position, int]:
-    """The sort key of a copy: sound copies win, then complete ones, then the highest position."""
+    """Return a copy's sort key: intact copies win, then complete ones, then the highest position."""
     return copy.condition == SOUND, copy.condition != INCOMPLETE, copy.position, copy.condition
 
 
@@ -213,10 +218,10 @@ def _size(items: Sequence[Item]) -> int:
 
 
 def _unreadable_without_bucket(engine: Engine) -> list[bytes]:
-    """Digests of the unreadable records whose bucket is unknown. Any exact bucket may lack them."""
-    found: list[bytes] = []
+    """Return the digests of unreadable records whose bucket is unknown, so any bucket may lack them."""
+    digests: list[bytes] = []
     after = b""
     while engine.losses and (page := engine.scan(after, LAST_DIGEST, PACKET_RECORDS, PACKET_BYTES)):
-        found += [entry.digest for entry in page if entry.value is None and not entry.space]
+        digests += [entry.digest for entry in page if entry.value is None and not entry.space]
         after = page[-1].digest
-    return found
+    return digests

@@ -1,7 +1,7 @@
 """Merges the logs of all nodes in a backup into one version set for each key.
 
 The merge scans all logs side by side, in the order of digests. Equal replicas give equal pages, which are
-passed on without decoding. Exact buckets are not merged (``exact_copies.py``).
+passed on without decoding. Strongly consistent buckets are not merged (``exact_copies.py``).
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ _LAST_DIGEST: Final = b"\xff" * DIGEST_BYTES
 
 @dataclass
 class Merged:
-    """The merged keys of several data logs. A log with unreadable regions accepts their loss first.
+    """The merged keys of several data logs. The loss of a log's unreadable regions is accepted first.
 
     Attributes:
-        exact: The exact buckets, whose keys ``packets`` leaves out.
+        exact: The strongly consistent buckets, whose keys ``packets`` leaves out.
         position: The progress of ``packets``, from 0 to 1.
         unreadable: Digests of records that could not be read, and were in no other log either.
     """
@@ -52,17 +52,22 @@ class Merged:
             self._registries.append(BucketRegistry(engine))
             self.exact.add(engine, self._registries[-1], has_lost=has_lost)
         self.exact.choose()
-        facts = [registry.export() for registry in self._registries]
+        exports = [registry.export() for registry in self._registries]
         for registry in self._registries:
-            for one in facts:
-                registry.merge(one)
+            for export in exports:
+                registry.merge(export)
         self._skipped_spaces = [
-            {one.space | part for one in registry.by_name.values() if one.is_exact for part in (0, ELEMENTS)}
+            {
+                bucket.space | part
+                for bucket in registry.by_name.values()
+                if bucket.is_exact
+                for part in (0, ELEMENTS)
+            }
             | {*registry.staged_spaces()}
             for registry in self._registries
         ]
-        self._exact_prefixes = {one.prefix for one in self.buckets.by_name.values() if one.is_exact}
-        # The stamp of each bucket's last flush. A node may still hold older records.
+        self._exact_prefixes = {bucket.prefix for bucket in self.buckets.by_name.values() if bucket.is_exact}
+        # The flush timestamp of each bucket. A node may still hold older records.
         self._flush_stamps = {
             bucket.prefix: bucket.floor
             for name in self.buckets.names()
@@ -89,7 +94,7 @@ class Merged:
             self.position = (int.from_bytes(last[:4], "big") + 1) / (1 << 32)
 
     def as_exact(self, name: bytes, now_ms: int) -> Iterator[tuple[int, bytes]]:
-        """Take a bucket that has become exact since the backup out of ``packets``, and pack it as such."""
+        """Pack a bucket that has become strongly consistent since the backup. ``packets`` then skips it."""
         for skipped, registry in zip(self._skipped_spaces, self._registries, strict=True):
             skipped |= {registry.get(name).space | part for part in (0, ELEMENTS)}
         read, resolve = (
@@ -104,15 +109,18 @@ class Merged:
 
         return packets_of(pieces_in(read_exact, b"", _LAST_DIGEST))
 
-    def reader(self, name: bytes, more: Sequence[tuple[Engine, int]] = ()) -> Reader:
-        """Read the merged records of a bucket that is not exact, without its flushed values.
+    def reader(self, name: bytes, extra_logs: Sequence[tuple[Engine, int]] = ()) -> Reader:
+        """Return a reader for an eventually consistent bucket's merged records, without flushed values.
 
         Args:
-            more: Further logs, each with the space that the bucket has there.
+            extra_logs: Further logs, each with the space that the bucket has there.
         """
-        own = [*zip(self.engines, (one.get(name).space for one in self._registries), strict=True), *more]
+        sources = [
+            *zip(self.engines, (registry.get(name).space for registry in self._registries), strict=True),
+            *extra_logs,
+        ]
         logs = {
-            part: [(engine, {*engine.spaces()} - {space | part}) for engine, space in own]
+            part: [(engine, {*engine.spaces()} - {space | part}) for engine, space in sources]
             for part in (0, ELEMENTS)
         }
 
@@ -125,45 +133,48 @@ class Merged:
         return read
 
     def _read(self, after: bytes, stop: bytes, logs: Sequence[tuple[Engine, set[int]]]) -> list[PackedScan]:
-        """Read a page of each log without some of its spaces, and note the records that no log can give."""
+        """Read a page of each log, without the given spaces, and note the records unreadable in all logs."""
         pages = [engine.scan_packed(after, stop, PAGE_KEYS, PAGE_BYTES, without) for engine, without in logs]
         last = min(page.last for page in pages)
         for (engine, without), page in zip(logs, pages, strict=True):
             start = after
             while page.unreadable and (entries := engine.scan(start, last, PAGE_KEYS, PAGE_BYTES)):
                 start = entries[-1].digest
-                lost = [one.digest for one in entries if one.value is None and one.space not in without]
+                lost = [
+                    entry.digest for entry in entries if entry.value is None and entry.space not in without
+                ]
                 self.unreadable.update(digest for digest in lost if not self._is_readable(digest))
         return pages
 
     def _merge(self, pages: Sequence[PackedScan], last: bytes) -> list[Item]:
         """The merge of some pages, up to a digest."""
-        found: dict[bytes, tuple[bytes, bytes]] = {}
+        merged: dict[bytes, tuple[bytes, bytes]] = {}
         for page in pages:
             for digest, name, stored in items_of(page):
                 if digest > last:
                     break
-                known = found.get(digest)
+                known = merged.get(digest)
                 if known is None:
-                    found[digest] = name, stored
+                    merged[digest] = name, stored
                 elif known[1] != stored:
-                    found[digest] = name, versions.merge(known[1], stored)
+                    merged[digest] = name, versions.merge(known[1], stored)
         items = (
-            (digest, name, self.visible(name, stored)) for digest, (name, stored) in sorted(found.items())
+            (digest, name, self.visible(name, stored)) for digest, (name, stored) in sorted(merged.items())
         )
         return [item for item in items if item[2]]
 
     def visible(self, name: bytes, stored: bytes) -> bytes:
         """Drop the flushed values from a version set, because the target cluster may not know the flush."""
         if name[: 1 + name[0]] in self._exact_prefixes:
-            # A hint is from the time before the bucket became exact, and the bucket began empty.
+            # This is a hint from before the bucket became strongly consistent, and the bucket then began
+            # empty.
             return b""
-        floor = self._flush_stamps.get(name[: 1 + name[0]])
-        return stored if floor is None else above(stored, floor)
+        flushed_at = self._flush_stamps.get(name[: 1 + name[0]])
+        return stored if flushed_at is None else above(stored, flushed_at)
 
     def _is_readable(self, digest: bytes) -> bool:
-        found = [entry.value for engine in self.engines for entry in engine.entries(digest)]
-        return any(value is not None for value in found)
+        values = [entry.value for engine in self.engines for entry in engine.entries(digest)]
+        return any(value is not None for value in values)
 
 
 def hinted_packets(engine: Engine, merged: Merged | None = None) -> Iterator[tuple[int, bytes]]:

@@ -47,7 +47,9 @@ def opened(directory: str, *, accept_loss: bool = True) -> Iterator[LogEngine]:
     """
     if not os.path.isdir(directory):
         raise WrongFormat(f"{directory} is missing")
-    names = [it for it in os.listdir(directory) if it in _COPIED_FILES or segment_number(it) is not None]
+    names = [
+        name for name in os.listdir(directory) if name in _COPIED_FILES or segment_number(name) is not None
+    ]
     for name in names:
         check_file(f"{directory}/{name}")
     source = os.path.abspath(directory)

@@ -1,4 +1,4 @@
-"""Checks every byte of a backup, or of a stopped node's data directory, and names the damage."""
+"""Verifies every byte of a backup, or of a stopped node's data directory, and reports corruption."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class VerificationReport:
         lost: Keys, and elements, that cannot be read from any node's copy.
         nameless: The number of data logs that have lost records whose keys are unknown.
         missing: Nodes that were down when the backup was made.
-        gaps: Partitions of exact buckets that a restore may not give back whole.
+        gaps: The partitions of strongly consistent buckets that a restore may not recover completely.
     """
 
     logs: int = 0
@@ -89,14 +89,14 @@ def verify(
                     path = f"{directory}/{copy.directory}/{log}/{MANIFEST_FILE}"
                     report.findings.append(Finding(path, reason))
     exact = ExactCopies()
-    for place in copies:
+    for process_directory in copies:
         for log in LOGS:
-            progress(f"{place}/{log}")
+            progress(f"{process_directory}/{log}")
             report.logs += 1
-            if not _verify_log(f"{place}/{log}", report, exact):
+            if not _verify_log(f"{process_directory}/{log}", report, exact):
                 continue
-            footers = _footer_offsets(files, f"{place}/{log}") if is_backup else {}
-            for path in _segment_paths(files, f"{place}/{log}"):
+            footers = _footer_offsets(files, f"{process_directory}/{log}") if is_backup else {}
+            for path in _segment_paths(files, f"{process_directory}/{log}"):
                 if all(path != finding.path for finding in report.findings) and (
                     reason := _check_headers_and_footer(files, path, footers.get(path))
                 ):
@@ -132,12 +132,12 @@ def _verify_log(log: str, report: VerificationReport, exact: ExactCopies) -> boo
 
 def damages_of(log: str, engine: LogEngine) -> list[Finding]:
     """The damage that an engine has found in the log at the path ``log``."""
-    found = []
+    findings = []
     for number, offset, length, reason in engine.damages:
         name = segment_name(number) if number else MANIFEST_FILE
         where = f"{length} bytes at {offset}: " if length else ""
-        found.append(Finding(f"{log}/{name}", where + reason))
-    return found
+        findings.append(Finding(f"{log}/{name}", where + reason))
+    return findings
 
 
 def _segment_paths(files: Files, log: str) -> list[str]:
@@ -145,10 +145,10 @@ def _segment_paths(files: Files, log: str) -> list[str]:
 
 
 def _footer_offsets(files: Files, log: str) -> dict[str, int]:
-    """The offset behind the records of each segment, by its path."""
+    """Return the offset at which each segment's records end, by the segment's path."""
     manifest = read_manifest(files, log)
     listed = manifest.segments if manifest else []
-    return {f"{log}/{segment_name(one.header.number)}": max(one.end, DATA_START) for one in listed}
+    return {f"{log}/{segment_name(entry.header.number)}": max(entry.end, DATA_START) for entry in listed}
 
 
 def _check_headers_and_footer(files: Files, path: str, footer: int | None) -> str:
@@ -157,7 +157,7 @@ def _check_headers_and_footer(files: Files, path: str, footer: int | None) -> st
     The engine does not report this damage, because one readable copy of the header is enough for it.
 
     Args:
-        footer: The place of its footer, if it has one. A node that was killed leaves a segment without one.
+        footer: The offset of the footer, if there is one. A node that was killed leaves a segment without.
     """
     file = files.open(path)
     try:
@@ -169,8 +169,8 @@ def _check_headers_and_footer(files: Files, path: str, footer: int | None) -> st
         header = SegmentHeader.decode(start)
         if start[:HEADER_BYTES] != start[HEADER_BYTES:]:
             return "the second copy of its header is damaged"
-        if (place := size - FOOTER_BYTES) == footer:
-            decode_footer(segment.Codec(header.salt).decode(end, place, place).value)
+        if (offset := size - FOOTER_BYTES) == footer:
+            decode_footer(segment.Codec(header.salt).decode(end, offset, offset).value)
     except (CorruptRecord, ValueError):
         return "its header or its footer is damaged"
     return ""
@@ -180,9 +180,9 @@ def _count_lost_keys(copies: Sequence[str]) -> int:
     """Count the keys that are unreadable in all copies."""
     with ExitStack() as stack:
         engines = []
-        for place in copies:
+        for directory in copies:
             with suppress(StorageError):
-                engines.append(stack.enter_context(opened(f"{place}/{LOGS[0]}", accept_loss=False)))
+                engines.append(stack.enter_context(opened(f"{directory}/{LOGS[0]}", accept_loss=False)))
         if not engines:
             return 0
         merged = Merged(engines)

@@ -28,11 +28,11 @@ _PEM_MISTAKES: Final = (
     ),
     (rb"[^\n]-----(?:BEGIN|END) ", "has blanks or other text before its mark: begin the line with the mark"),
 )
-"""Mistakes in a line of PEM. OpenSSL passes over them, or says only "PEM lib"."""
+"""Common mistakes in a line of PEM. OpenSSL ignores such a line, or says only "PEM lib"."""
 _DER_PREFIXES: Final = (b"\x30\x81", b"\x30\x82")
 _CERTIFICATE_LABELS: Final = (b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE")
 _TURNS_MAX: Final = 4
-"""The greatest number of turns that one side takes in a handshake."""
+"""The maximum number of turns that one side takes in a handshake."""
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which ``ssl`` has no name."""
 _NOT_YET_VALID: Final = 9
@@ -42,8 +42,8 @@ def client_context(ca: str | None, cert: str | None = None, key: str | None = No
     """The context of a client that trusts the certificates in the file ``ca``, or else the system's.
 
     Args:
-        cert, key: Files of the client's own certificate, if nodes ask for one; the key may stand in the
-            first.
+        cert, key: The files of the client's own certificate, if nodes ask for one. The key may be in the
+            certificate's file.
     Raises:
         InvalidRequest: A file cannot be read or used; the message names it.
     """
@@ -80,7 +80,7 @@ class Certificates:
     of the CA.
 
     Args:
-        cert, key, ca: Files in PEM. The first has the node's certificate and those between it and the CA.
+        cert, key, ca: PEM files. ``cert`` has the node's certificate and any intermediate certificates.
         clients: Whether clients need a certificate: ``require``, ``allow`` or ``no``.
 
     Attributes:
@@ -105,7 +105,7 @@ class Certificates:
         """Reload changed files, once they have stayed the same for two calls.
 
         The old certificates stay in use while the new files are unusable. Each call tries again, because time
-        or a change of permissions may mend the fault. A repeated error is logged only once.
+        or a change of permissions may fix the problem. A repeated error is logged only once.
         """
         versions, before = self._file_versions(), self._seen_versions
         self._seen_versions = versions
@@ -122,14 +122,14 @@ class Certificates:
             log.info("new certificates are in use, from %s", self._cert)
 
     def _file_versions(self) -> list[tuple[int, int, int]]:
-        found = []
+        versions = []
         for path in (self._cert, self._key or self._cert, self._ca):
             try:
                 status = os.stat(path)
-                found.append((status.st_ino, status.st_size, status.st_mtime_ns))
+                versions.append((status.st_ino, status.st_size, status.st_mtime_ns))
             except OSError:
-                found.append((0, 0, 0))
-        return found
+                versions.append((0, 0, 0))
+        return versions
 
     def _load(self, *, at_any_time: bool = False) -> tuple[TlsContexts, int]:
         contexts = TlsContexts(
@@ -149,7 +149,7 @@ class Certificates:
 
     def _test_handshake(self, contexts: TlsContexts, at_any_time: bool) -> dict[str, Any]:
         """Test the contexts by a handshake in memory, and return the node's certificate."""
-        here, there = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client_in, server_in = ssl.MemoryBIO(), ssl.MemoryBIO()
         flags = contexts.nodes.verify_flags
         if at_any_time:
             contexts.dialling.verify_flags = contexts.nodes.verify_flags = ssl.VerifyFlags(
@@ -157,14 +157,14 @@ class Certificates:
             )
         # The test does not know under which names others will dial this node.
         contexts.dialling.check_hostname = False
-        ours = contexts.dialling.wrap_bio(here, there)
+        client = contexts.dialling.wrap_bio(client_in, server_in)
         contexts.dialling.check_hostname = True
-        theirs = contexts.nodes.wrap_bio(there, here, server_side=True)
+        server = contexts.nodes.wrap_bio(server_in, client_in, server_side=True)
         contexts.dialling.verify_flags = contexts.nodes.verify_flags = flags
         try:
             for turn in range(2 * _TURNS_MAX):
                 try:
-                    (theirs if turn % 2 else ours).do_handshake()
+                    (server if turn % 2 else client).do_handshake()
                 except ssl.SSLWantReadError:
                     continue
         except ssl.SSLCertVerificationError as error:
@@ -174,9 +174,9 @@ class Certificates:
             ) from None
         except ssl.SSLError as error:
             raise InvalidRequest(f"{self._cert} cannot be used: {reason_of(error)}") from None
-        found = ours.getpeercert()
-        assert found is not None, "the other side has shown its certificate"
-        return found
+        certificate = client.getpeercert()
+        assert certificate is not None, "the other side has shown its certificate"
+        return certificate
 
     def _chain_expiry_s(self, certificate: dict[str, Any]) -> int:
         """The earliest expiry in a certificate's chain, as Unix time.
@@ -186,28 +186,28 @@ class Certificates:
         known = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for path in (self._cert, self._ca):
             _trust(known, path)
-        above: dict[Any, dict[str, Any]] = {}
-        for one in sorted(known.get_ca_certs(), key=_expiry_s):
-            above[one["subject"]] = one
+        by_subject: dict[Any, dict[str, Any]] = {}
+        for authority in sorted(known.get_ca_certs(), key=_expiry_s):
+            by_subject[authority["subject"]] = authority
         first_s = _expiry_s(certificate)
-        while (issuer := above.pop(certificate["issuer"], None)) is not None:
+        while (issuer := by_subject.pop(certificate["issuer"], None)) is not None:
             first_s = min(first_s, _expiry_s(issuer))
             certificate = issuer
         return first_s
 
     def _explain_refusal(self, error: ssl.SSLCertVerificationError) -> str:
-        told = error.verify_message
-        if "purpose" in told:
+        message = error.verify_message
+        if "purpose" in message:
             return (
                 "is not for both sides of a connection, and nodes are on both: its extendedKeyUsage must "
                 "have serverAuth and clientAuth, or be left out"
             )
-        if "issuer" in told or "self-signed" in told or "first certificate" in told:
+        if "issuer" in message or "self-signed" in message or "first certificate" in message:
             return (
-                f"does not lead to a CA of {self._ca}: {told}. Certificates between the two belong behind "
+                f"does not lead to a CA of {self._ca}: {message}. Certificates between the two belong behind "
                 f"the node's own, in the same file"
             )
-        return f"or a CA of {self._ca} is refused: {told}"
+        return f"or a CA of {self._ca} is refused: {message}"
 
 
 def _expiry_s(certificate: Mapping[str, Any]) -> int:
@@ -215,7 +215,7 @@ def _expiry_s(certificate: Mapping[str, Any]) -> int:
 
 
 def _context(protocol: ssl._SSLMethod, cert: str | None, key: str | None) -> ssl.SSLContext:
-    """A context for TLS 1.2 and later that shows a certificate, if there is one."""
+    """Create a context for TLS 1.2 and later that presents a certificate, if there is one."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if cert is None:
@@ -257,7 +257,7 @@ def _trust(context: ssl.SSLContext, ca: str) -> None:
         context.load_verify_locations(ca)
     except ssl.SSLError as error:
         raise InvalidRequest(f"{ca} is damaged{_flaw_in(ca) or f': {reason_of(error)}'}") from None
-    # The CA that issues the certificates is enough, also if another one has signed it.
+    # Trusting the issuing CA is enough, even if it is an intermediate that another CA has signed.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
@@ -273,8 +273,8 @@ def _flaw_in(*paths: str) -> str:
         if data.startswith(_DER_PREFIXES):
             return f". {path} is binary (DER or PKCS #12): convert it to PEM with `openssl`"
         for pattern, text in _PEM_MISTAKES:
-            if found := re.search(pattern, data):
-                line = data.count(b"\n", 0, found.start()) + 1
+            if mistake := re.search(pattern, data):
+                line = data.count(b"\n", 0, mistake.start()) + 1
                 return f". Line {line} of {path} {text}"
     return ""
 

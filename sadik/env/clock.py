@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 
 class Clock(Protocol):
-    """Wall time for people and stamps, monotonic time for waiting and measuring."""
+    """Wall time for display and timestamps, and monotonic time for timeouts and measurements."""
 
     def wall_ms(self) -> int:
         """Unix time in milliseconds; may jump."""

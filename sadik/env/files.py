@@ -26,7 +26,7 @@ class File(Protocol):
     path: str
 
     def write_at(self, data: Buffer, offset: int) -> int:
-        """Write once; returns the number of bytes taken, which may be short."""
+        """Write once, and return the number of bytes written, which may be short."""
         ...
 
     def read_at(self, length: int, offset: int) -> bytes:
@@ -52,7 +52,7 @@ class File(Protocol):
 
 
 class Lock(Protocol):
-    """An exclusive claim on a directory, given back by ``release`` or by the death of the process."""
+    """An exclusive lock on a directory, released by ``release`` or when the process dies."""
 
     def release(self) -> None: ...
 
@@ -90,7 +90,7 @@ class Files(Protocol):
     def sync_directory(self, path: str) -> None: ...
 
     def lock(self, path: str) -> Lock:
-        """Take an exclusive lock on a file, creating it; OSError(EWOULDBLOCK) when another holder lives."""
+        """Lock a file exclusively, creating it. Raises OSError(EWOULDBLOCK) if it is already locked."""
         ...
 
     def free_bytes(self, directory: str) -> int:
@@ -185,8 +185,8 @@ class SystemFiles:
         os.unlink(path)
 
     def unmap(self, views: list[Buffer]) -> None:
-        # The system frees a file's pages and blocks when its last map goes. On a disk that discards each
-        # block, 128 MiB take 0.1 to 0.3 s, which is too long for the event loop.
+        # The system frees a deleted file's pages and blocks when its last map is released. On a disk that
+        # discards each block, 128 MiB take 0.1 to 0.3 s, which is too long for the event loop.
         run_aside(views.clear)
 
     def sync_directory(self, path: str) -> None:

@@ -1,9 +1,11 @@
-"""Connects to hosts by name, even if the name server is slow or some addresses are dead.
+"""DNS resolution: connects to hosts by name, even if DNS is slow or some addresses are dead.
 
-- **A name server may take seconds**, also to say that there is no such name. So a look-up has a thread of its
-  own: neither connections to other hosts nor the end of the process wait for it. Each name has one at a time.
-- **Meanwhile the addresses of the last look-up are used.** They also stay when a later one fails.
-- **An address may lose every packet.** So the next one is tried beside it after a moment (RFC 8305).
+- **A name server may take seconds**, even to say that there is no such name. So each lookup has a thread of
+  its own, and neither connections to other hosts nor the exit of the process wait for it. Each name has at
+  most one lookup in flight.
+- **Meanwhile the cached addresses of the last lookup are used.** They are also kept if a later lookup fails.
+- **An address may drop every packet.** So after a short delay the next one is tried in parallel (Happy
+  Eyeballs, RFC 8305).
 """
 
 from __future__ import annotations
@@ -36,8 +38,8 @@ class SocketAddress(NamedTuple):
 
 def look_up(host: str) -> list[SocketAddress]:
     """All addresses of a host, the best first; blocks. Raises OSError."""
-    found = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-    return [SocketAddress(family, address) for family, _, _, _, address in found]
+    results = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+    return [SocketAddress(family, address) for family, _, _, _, address in results]
 
 
 class HostNames:
@@ -53,7 +55,7 @@ class HostNames:
         self._pending: dict[str, asyncio.Future[Sequence[SocketAddress]]] = {}
 
     def lacks(self, host: str) -> bool:
-        """Whether the first look-up of a name still goes on."""
+        """Whether the first lookup of a name is still in flight."""
         return host in self._pending and host not in self._cached_addresses
 
     async def connect(
@@ -64,7 +66,7 @@ class HostNames:
     ) -> None:
         """Open a connection for the protocol that ``factory`` makes.
 
-        If the caller is cancelled, the look-up goes on, and the next caller gets its result.
+        If the caller is cancelled, the lookup continues, and the next caller gets its result.
 
         Raises:
             OSError: There is no such name, or none of its addresses can be reached.
@@ -80,7 +82,7 @@ class HostNames:
         try:
             connected = await start_connection(addresses, happy_eyeballs_delay=_NEXT_ADDRESS_DELAY_S)
         except RuntimeError as error:
-            # uvloop has this class for some errors of sockets.
+            # uvloop raises this class for some socket errors.
             raise OSError(str(error)) from None
         try:
             await loop.create_connection(
@@ -102,21 +104,21 @@ class HostNames:
         loop = asyncio.get_running_loop()
         pending = self._pending[host] = loop.create_future()
 
-        def end(found: Sequence[SocketAddress], error: OSError | None) -> None:
+        def end(addresses: Sequence[SocketAddress], error: OSError | None) -> None:
             del self._pending[host]
             if error is None:
-                self._cached_addresses[host] = found
-                pending.set_result(found)
+                self._cached_addresses[host] = addresses
+                pending.set_result(addresses)
             else:
                 pending.set_exception(error)
                 # Mark the error as seen, because the caller may have been cancelled.
                 pending.exception()
 
         def work() -> None:
-            found: Sequence[SocketAddress] = ()
+            addresses: Sequence[SocketAddress] = ()
             error: OSError | None = None
             try:
-                found = (self._look_up or look_up)(host)
+                addresses = (self._look_up or look_up)(host)
             except OSError as failure:
                 error = failure
             except UnicodeError as failure:
@@ -124,7 +126,7 @@ class HostNames:
                 error = OSError(str(failure))
             # The event loop may have ended meanwhile.
             with suppress(RuntimeError):
-                loop.call_soon_threadsafe(end, found, error)
+                loop.call_soon_threadsafe(end, addresses, error)
 
         run_aside(work)
         return pending

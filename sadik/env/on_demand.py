@@ -1,4 +1,4 @@
-"""A table that makes a missing entry when it is asked for."""
+"""A dictionary that creates a missing entry on first access."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ Value = TypeVar("Value")
 
 
 class OnDemand(dict[Key, Value]):
-    """A ``defaultdict`` whose function gets the key. An entry that is there costs no call of Python code."""
+    """A ``defaultdict`` whose factory is passed the key. A hit runs no Python code."""
 
     def __init__(self, make: Callable[[Key], Value]) -> None:
         super().__init__()
         self._make = make
 
     def __missing__(self, key: Key) -> Value:
-        made = self[key] = self._make(key)
-        return made
+        value = self[key] = self._make(key)
+        return value

@@ -34,7 +34,7 @@ def sync_data(descriptor: int) -> None:
         try:
             fcntl.fcntl(descriptor, _FULL_SYNC)
         except OSError as error:
-            # Some file systems do not know it.
+            # Some file systems do not support F_FULLFSYNC.
             if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
                 raise
         else:
@@ -52,7 +52,7 @@ def thread_usage() -> tuple[int, int]:
 
 
 def private_bytes() -> int | None:
-    """Memory of this process, with swap and without mapped files; None where the system does not tell."""
+    """Return this process's memory, with swap and without mapped files; None if unavailable."""
     sizes = _memory_sizes()
     if "RssAnon" not in sizes:
         return None
@@ -72,7 +72,7 @@ def resident_bytes() -> int:
 
 
 def peak_resident_bytes() -> int:
-    """The greatest ``private_bytes`` that was measured, or else the system's peak, which has mapped files."""
+    """Return the highest ``private_bytes`` measured, or else the system's peak, with mapped files."""
     return _peak[0] if private_bytes() else resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_UNIT
 
 
@@ -95,7 +95,8 @@ def allowed_bytes(groups: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup"
     """
     texts: list[str] = []
     for directory in _cgroup_directories("memory", groups, own):
-        # No limit is "max" in version 2, and a huge number in version 1. Beyond "high" a process hardly runs.
+        # No limit is "max" in version 2, and a huge number in version 1. Above "high" a process is throttled
+        # heavily.
         for name in ("max", "high", "limit_in_bytes"):
             texts.append(_text_of(f"{directory}/memory.{name}").strip())
         # A container cannot see its parent groups, but version 1 reports their limit here.
@@ -108,13 +109,13 @@ def resource_limit_bytes(threads: int) -> int | None:
 
     These limits also count addresses that were never touched, such as the stacks of ``threads`` more threads.
     """
-    sizes, found = _memory_sizes(), []
+    sizes, limits = _memory_sizes(), []
     stack = resource.getrlimit(resource.RLIMIT_STACK)[0]
     stacks = threads * (_STACK_BYTES if stack == resource.RLIM_INFINITY else stack)
     for kind, name in ((resource.RLIMIT_DATA, "VmData"), (resource.RLIMIT_AS, "VmSize")):
         if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
-            found.append(max(0, limit - stacks - sizes.get(name, 0) + sizes.get("RssAnon", 0)))
-    return min(found, default=None)
+            limits.append(max(0, limit - stacks - sizes.get(name, 0) + sizes.get("RssAnon", 0)))
+    return min(limits, default=None)
 
 
 def machine_bytes() -> int:

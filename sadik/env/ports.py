@@ -34,7 +34,7 @@ async def open_port(
     loop = asyncio.get_running_loop()
     wants_both = address.is_everywhere and ":" in address.host and not ipv6_only
     if wants_both and socket.has_dualstack_ipv6():
-        # If only the IPv4 port is taken, IPv6 alone works. Other errors come again below.
+        # If only the IPv4 port is taken, IPv6 alone works. Other errors are raised again below.
         with suppress(OSError):
             both = socket.create_server(
                 (address.host, address.port), family=socket.AF_INET6, backlog=backlog, dualstack_ipv6=True
@@ -47,10 +47,11 @@ async def open_port(
 
 
 class SharedPort:
-    """A port on which several processes listen. The system spreads new connections over them.
+    """A port on which several processes listen (SO_REUSEPORT). The kernel balances the connections.
 
-    Any program of the same user could join such a port, and would get a part of the clients. So the port
-    must be free at first, and this object keeps it from all who do not ask to share it, until ``close``.
+    Any program of the same user could join such a port, and would get a part of the clients. So the port must
+    be free at first. Until ``close``, this object then reserves it against all programs that do not ask to
+    share it.
 
     Args:
         ipv6_only: Leave the IPv4 port to another listener of this node.
@@ -64,36 +65,36 @@ class SharedPort:
         self._ipv6_only = ipv6_only or not address.is_everywhere
         self._bound_addresses: list[tuple[socket.AddressFamily, Any]] = []
         port = address.port
-        found = socket.getaddrinfo(address.host, port, type=socket.SOCK_STREAM)
+        candidates = socket.getaddrinfo(address.host, port, type=socket.SOCK_STREAM)
         with ExitStack() as held:
-            for family, (host, _, *scope) in dict.fromkeys((one[0], one[4]) for one in found):
-                with self._bind(family, (host, port, *scope), is_shared=False) as alone:
-                    alone.listen()
-                    place = alone.getsockname()
-                holder = held.enter_context(self._bind(family, place, is_shared=True))
+            for family, (host, _, *scope) in dict.fromkeys((info[0], info[4]) for info in candidates):
+                with self._bind(family, (host, port, *scope), is_shared=False) as exclusive:
+                    exclusive.listen()
+                    bound = exclusive.getsockname()
+                holder = held.enter_context(self._bind(family, bound, is_shared=True))
                 holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
-                self._bound_addresses.append((family, place))
-                port = place[1]
+                self._bound_addresses.append((family, bound))
+                port = bound[1]
             self._reserving_sockets = held.pop_all()
         self.address = Address(*self._bound_addresses[0][1][:2])
 
     def sockets(self) -> list[socket.socket]:
         """New sockets on the port, for one process to listen on. Raises OSError."""
-        return [self._bind(family, place, is_shared=True) for family, place in self._bound_addresses]
+        return [self._bind(family, bound, is_shared=True) for family, bound in self._bound_addresses]
 
     def close(self) -> None:
         """End the reservation of the port. ``sockets`` still works."""
         self._reserving_sockets.close()
 
-    def _bind(self, family: socket.AddressFamily, place: Any, *, is_shared: bool) -> socket.socket:
-        made = socket.socket(family, socket.SOCK_STREAM)
+    def _bind(self, family: socket.AddressFamily, local_address: Any, *, is_shared: bool) -> socket.socket:
+        sock = socket.socket(family, socket.SOCK_STREAM)
         try:
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
             if family == socket.AF_INET6:
-                made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, self._ipv6_only)
-            made.bind(place)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, self._ipv6_only)
+            sock.bind(local_address)
         except OSError:
-            made.close()
+            sock.close()
             raise
-        return made
+        return sock

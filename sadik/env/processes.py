@@ -1,7 +1,7 @@
 """Worker processes that do not import modules from the working directory.
 
-Processes of ``multiprocessing`` itself look for modules in the working directory first; ``PYTHON`` in
-``sadik.env.imports`` says why that is wrong.
+Processes that ``multiprocessing`` starts look for modules in the working directory first. ``PYTHON`` in
+``sadik.env.imports`` explains why that is harmful.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Slow links and splits between real nodes on one machine, for ``sadik demo --sites``.
+"""Latency and network partitions between real nodes on one machine, for ``sadik demo --sites``.
 
-All nodes read one file. The node that dials another site relays that connection itself, and holds back the
-bytes of both directions. So no root rights are needed.
+All nodes read one file, the ``LinkPlan``. A node that connects to another site relays that connection itself,
+and delays the bytes in both directions. So no root privileges are needed.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ class LinkPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The links between the sites of a demo.
 
     Attributes:
-        far_ms: The round trip between any two sites.
-        sites: The site of each node, by its address for other nodes.
-        cut: The sites that reach no other site.
+        far_ms: The round-trip time between any two sites.
+        sites: The site of each node, by its internode address.
+        cut: The sites that are partitioned from all other sites.
     """
 
     far_ms: Annotated[int, msgspec.Meta(ge=0, le=FAR_MS_MAX)]
@@ -43,7 +43,7 @@ class LinkPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_plan(path: str) -> LinkPlan:
-    """Raises InvalidRequest."""
+    """Read the plan from its file. Raises InvalidRequest."""
     try:
         return msgspec.json.decode(Path(path).read_bytes(), type=LinkPlan)
     except (OSError, *DECODE_ERRORS) as error:
@@ -51,7 +51,7 @@ def read_plan(path: str) -> LinkPlan:
 
 
 def write_plan(path: str, plan: LinkPlan) -> None:
-    """Replace the file in one step. Raises InvalidRequest."""
+    """Replace the plan's file atomically. Raises InvalidRequest."""
     if unknown := sorted(set(plan.cut) - set(plan.sites.values())):
         raise InvalidRequest(f"there is no site {unknown[0]!r}")
     try:
@@ -91,16 +91,16 @@ class SlowLinks(HostNames):
         await asyncio.sleep(self._plan.far_ms / 1000)
         loop = asyncio.get_running_loop()
         with ExitStack() as opened:
-            far_in, far_out = await asyncio.open_connection(address.host, address.port)
-            opened.callback(far_out.close)
+            remote_in, remote_out = await asyncio.open_connection(address.host, address.port)
+            opened.callback(remote_out.close)
             own, relayed = map(opened.enter_context, socket.socketpair())
-            near_in, near_out = await asyncio.open_connection(sock=relayed)
-            opened.callback(near_out.close)
+            local_in, local_out = await asyncio.open_connection(sock=relayed)
+            opened.callback(local_out.close)
             await loop.create_connection(
                 factory, sock=own, ssl=tls, server_hostname=address.host if tls else None
             )
             opened.pop_all()
-        for reader, writer in ((near_in, far_out), (far_in, near_out)):
+        for reader, writer in ((local_in, remote_out), (remote_in, local_out)):
             self._relays.add(relay := loop.create_task(self._relay(reader, writer, site)))
             relay.add_done_callback(self._relays.discard)
         return None

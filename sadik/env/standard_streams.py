@@ -1,4 +1,4 @@
-"""Standard streams that may be full, closed, or read by nobody.
+"""Handles standard streams that may be full, closed, or without a reader.
 
 A node must run whatever happens to its standard error, so writes to it neither fail nor block.
 """
@@ -16,11 +16,11 @@ _DESCRIPTOR: Final = 2
 def tell(text: str) -> bool:
     """Write to standard error without blocking. Returns False if a part of the text was not written."""
     data = text.encode(errors="backslashreplace")
-    room = select.poll()
-    room.register(_DESCRIPTOR, select.POLLOUT)
+    poller = select.poll()
+    poller.register(_DESCRIPTOR, select.POLLOUT)
     try:
         while data:
-            if not room.poll(0):
+            if not poller.poll(0):
                 return False
             # A writable pipe takes PIPE_BUF bytes without blocking.
             data = data[os.write(_DESCRIPTOR, data[: select.PIPE_BUF]) :]

@@ -6,8 +6,8 @@ that speaks no TLS. A message costs one call in each direction.
 OpenSSL's memory buffers never shrink, so data passes through them one record at a time. Otherwise an idle
 connection would keep the memory of its largest message.
 
-The upper protocol is connected before the handshake, and its writes wait until that is done. So its limits on
-connections and on their time also hold during the handshake.
+The upper protocol is connected before the handshake, and its writes are buffered until that is done. So its
+connection limits and timeouts also apply during the handshake.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ _NO_TLS_REASONS: Final = frozenset(
     {"HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "UNKNOWN_PROTOCOL"}
     | {"WRONG_VERSION_NUMBER"}
 )
-"""Reasons that OpenSSL gives for bytes that are no TLS."""
+"""The reasons that OpenSSL gives for input that is not TLS."""
 
 
 class TlsError(ConnectionError):
-    """The other side speaks no TLS, or is not trusted, or does not trust this one."""
+    """The other side does not speak TLS, is not trusted, or does not trust this side."""
 
 
 def reason_of(error: ssl.SSLError) -> str:
@@ -63,9 +63,9 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     Args:
         above: The protocol that is spoken over TLS.
-        host: The dialled host, which the other side's certificate has to name; None if this side was dialled.
-        notice: An error message in the upper protocol, for clients that speak no TLS. A silent client gets
-            it, too, because it may be waiting for a greeting.
+        host: The host name that the server's certificate must have; None if this side is the server.
+        notice: An error message in the upper protocol, for clients that do not speak TLS. A silent client
+            gets it, too, because it may be waiting for a greeting.
         silence_s: The time after which a silent client gets the notice, if that is before ``handshake_s``.
         on_secured: Called when the handshake is done.
 
@@ -106,7 +106,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self.socket: asyncio.Transport = cast("asyncio.Transport", None)
         self.set_protocol(above)
 
-    # Calls of the event loop.
+    # The protocol interface, which the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.socket = cast("asyncio.Transport", transport)
@@ -178,16 +178,16 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _give_up(self, reason: str, last_words: bytes = b"") -> None:
-        """Send ``last_words``, and abort the connection once the other side has had time to read them."""
+    def _give_up(self, reason: str, final_message: bytes = b"") -> None:
+        """Send ``final_message``, and abort the connection once the other side has had time to read it."""
         self._error = self._error or TlsError(reason)
         self._input_ended = self._output_ended = True
         self._early_writes = None
         self._cancel_timer()
         if self.socket.is_closing():
             return
-        if last_words:
-            self.socket.write(last_words)
+        if final_message:
+            self.socket.write(final_message)
         with suppress(OSError):
             self.socket.write_eof()
         self._timer = asyncio.get_running_loop().call_later(_LINGER_S, self.socket.abort)
@@ -216,7 +216,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
             except ssl.SSLError as error:
                 failure = error
         if self._outgoing.pending:
-            # An answer of TLS itself, such as a new key.
+            # The TLS layer has a reply of its own, such as a key update.
             self._flush()
         if data := pieces[0] if len(pieces) == 1 else b"".join(pieces):
             self._deliver(data)
@@ -232,7 +232,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
             self._stays_open = bool(self._above.eof_received())
         return self._stays_open
 
-    # Calls of the protocol above.
+    # The transport interface, which the upper protocol calls.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._early_writes is not None:

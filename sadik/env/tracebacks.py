@@ -1,11 +1,11 @@
-"""Keeps errors out of reference cycles with the requests that they refuse.
+"""Prevents reference cycles between errors and the requests that they reject.
 
 A traceback holds every frame that its error has passed, and those frames hold the request. If one of them can
 also reach the error, through a job, a reply or a future, only the cycle collector frees the request. The
 collector counts objects and not bytes, so a few hundred large requests can fill the memory before it runs.
 
-So an error loses its traceback when it becomes a value or an answer, and code that still holds an error
-raises a copy of it to its caller.
+So an error's traceback is dropped when the error is stored or becomes a reply, and code that keeps a
+reference to an error raises a copy of it to its caller.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class Worker(Protocol):
         ...
 
     def compute(self, work: Work, done: Done) -> None:
-        """Run a computation or a disk read like ``submit``, but at once and beside all other work."""
+        """Run a computation or a disk read like ``submit``, but at once and in parallel with other work."""
         ...
 
     def close(self) -> None:
@@ -42,11 +42,11 @@ class Worker(Protocol):
 
 
 def run_aside(work: Work) -> None:
-    """Run work that nobody waits for on a thread of its own; the end of the process cuts it off."""
+    """Run work in a daemon thread of its own. It is not awaited, and ends when the process exits."""
     try:
         threading.Thread(target=work, name="sadik-aside", daemon=True).start()
     except RuntimeError:
-        # The system gives no more threads.
+        # The system cannot start another thread.
         work()
 
 
@@ -80,7 +80,7 @@ class ThreadWorker:
             threading.Thread(target=self._serve, args=(inbox,), name="sadik-pool", daemon=True).start()
             self._pool.append(inbox)
         except RuntimeError:
-            # The system gives no more threads.
+            # The system cannot start another thread.
             self._deliver(done, attempt(work))
 
     def close(self) -> None:
