@@ -20,11 +20,11 @@ cdef inline bytes text_of_score(double score):
     return text[: put_score(text, score)]
 
 
-cdef inline unsigned char* put_element(unsigned char* out, const Element* one, int part) noexcept nogil:
+cdef inline unsigned char* put_element(unsigned char* out, const Element* element, int part) noexcept nogil:
     if part & WITH_NAMES:
-        out = put_bulk(out, <Text>name_of(one), one.name_length)
+        out = put_bulk(out, <Text>name_of(element), element.name_length)
     if part & WITH_VALUES:
-        out = put_bulk(out, <Text>value_of(one), one.value_length)
+        out = put_bulk(out, <Text>value_of(element), element.value_length)
     return out
 
 
@@ -53,24 +53,24 @@ cdef inline bytes ranking_reply(Element** elements, Py_ssize_t count, bint rever
     cdef bytes reply
     cdef unsigned char* out
     cdef unsigned char text[SCORE_MAX]
-    cdef const Element* one
+    cdef const Element* element
     for i in range(count):
         size += 2 * FRAME + SCORE_MAX + elements[i].name_length
     reply = PyBytes_FromStringAndSize(NULL, size)
     out = <unsigned char*>PyBytes_AS_STRING(reply)
     out += number_reply(c'*', count << (scores and protocol == 2), out)
     for i in range(count):
-        one = elements[count - 1 - i if reverse else i]
+        element = elements[count - 1 - i if reverse else i]
         if scores and protocol == 3:
             memcpy(out, b"*2\r\n", 4)
             out += 4
-        out = put_element(out, one, WITH_NAMES)
+        out = put_element(out, element, WITH_NAMES)
         if scores and protocol == 3:
             out[0] = c','
-            out += 1 + put_score(out + 1, one.score)
+            out += 1 + put_score(out + 1, element.score)
             out[0] = 13
             out[1] = 10
             out += 2
         elif scores:
-            out = put_bulk(out, text, put_score(text, one.score))
+            out = put_bulk(out, text, put_score(text, element.score))
     return reply[: out - <unsigned char*>PyBytes_AS_STRING(reply)]

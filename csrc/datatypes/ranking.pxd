@@ -50,12 +50,12 @@ cdef struct Order:
     void* owner
 
 
-cdef inline const char* name_of(const Element* one) noexcept nogil:
-    return <const char*>(one + 1)
+cdef inline const char* name_of(const Element* element) noexcept nogil:
+    return <const char*>(element + 1)
 
 
-cdef inline const char* value_of(const Element* one) noexcept nogil:
-    return <const char*>(one + 1) + one.name_length
+cdef inline const char* value_of(const Element* element) noexcept nogil:
+    return <const char*>(element + 1) + element.name_length
 
 
 cdef inline int compare_names(const char* left, Py_ssize_t left_length, const char* right, Py_ssize_t right_length) noexcept nogil:
@@ -91,24 +91,28 @@ cdef inline void sort_names(Element** elements, Py_ssize_t count, bint numeric) 
         elements[low] = moved
 
 
-cdef inline Py_ssize_t name_bytes(const Element* one) noexcept nogil:
+cdef inline Py_ssize_t name_bytes(const Element* element) noexcept nogil:
     """The bytes of an element's name that are in memory."""
-    return NAME_KEPT if one.flags & NAME_ON_DISK else one.name_length
+    return NAME_KEPT if element.flags & NAME_ON_DISK else element.name_length
 
 
-cdef inline Py_ssize_t element_bytes(const Element* one) noexcept nogil:
-    return <Py_ssize_t>sizeof(Element) + name_bytes(one) + (0 if one.flags & ON_DISK else one.value_length)
+cdef inline Py_ssize_t element_bytes(const Element* element) noexcept nogil:
+    return <Py_ssize_t>sizeof(Element) + name_bytes(element) + (
+        0 if element.flags & ON_DISK else element.value_length
+    )
 
 
 cdef inline int compare_with(
-    const Order* order, const Element* one, const char* name, Py_ssize_t length, const Element* sought
+    const Order* order, const Element* element, const char* name, Py_ssize_t length, const Element* sought
 ) noexcept nogil:
     cdef int result
-    if not one.flags & NAME_ON_DISK and sought == NULL:
-        return compare_names(name_of(one), one.name_length, name, length)
-    result = memcmp(name_of(one), name, min(name_bytes(one), length))
+    if not element.flags & NAME_ON_DISK and sought == NULL:
+        return compare_names(name_of(element), element.name_length, name, length)
+    result = memcmp(name_of(element), name, min(name_bytes(element), length))
     return (
-        result if result or one == sought else order.compare_on_disk(order.owner, one, name, length, sought)
+        result if result or element == sought else order.compare_on_disk(
+            order.owner, element, name, length, sought
+        )
     )
 
 
@@ -150,21 +154,28 @@ cdef inline void place_of(
     index[0] = low
 
 
-cdef inline void place_for(const Order* order, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept nogil:
-    place_of(order, one.score, name_of(one), name_bytes(one), one if one.flags & NAME_ON_DISK else NULL, block, index)
+cdef inline void place_for(
+    const Order* order, const Element* element, Py_ssize_t* block, Py_ssize_t* index
+) noexcept nogil:
+    place_of(
+        order, element.score, name_of(element), name_bytes(element),
+        element if element.flags & NAME_ON_DISK else NULL, block, index
+    )
 
 
-cdef inline Py_ssize_t find_place(const Order* order, const Element* one, Py_ssize_t* block, Py_ssize_t* index) noexcept nogil:
+cdef inline Py_ssize_t find_place(
+    const Order* order, const Element* element, Py_ssize_t* block, Py_ssize_t* index
+) noexcept nogil:
     """Locate an element that is in the order, even if some names can no longer be read from disk.
 
     If the binary search misses it, a linear walk follows. Returns the number of steps of that walk.
     """
     cdef Py_ssize_t steps = 0
-    place_for(order, one, block, index)
-    if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == one:
+    place_for(order, element, block, index)
+    if index[0] < order.counts[block[0]] and order.blocks[block[0]][index[0]].one == element:
         return 0
-    block[0], index[0] = scores_below(order.tops, 1, order.count, one.score, False), 0
-    while order.blocks[block[0]][index[0]].one != one:
+    block[0], index[0] = scores_below(order.tops, 1, order.count, element.score, False), 0
+    while order.blocks[block[0]][index[0]].one != element:
         steps += 1
         index[0] += 1
         if index[0] == order.counts[block[0]]:
@@ -221,19 +232,19 @@ cdef inline void copy_ranks(const Order* order, Py_ssize_t first, Py_ssize_t cou
 
 
 cdef inline int grow(Order* order) except -1:
-    cdef Py_ssize_t room = 2 * order.room + 4
-    cdef Item** blocks = <Item**>realloc(order.blocks, room * sizeof(Item*))
+    cdef Py_ssize_t capacity = 2 * order.room + 4
+    cdef Item** blocks = <Item**>realloc(order.blocks, capacity * sizeof(Item*))
     if blocks != NULL:
         order.blocks = blocks
-    cdef double* tops = <double*>realloc(order.tops, room * sizeof(double))
+    cdef double* tops = <double*>realloc(order.tops, capacity * sizeof(double))
     if tops != NULL:
         order.tops = tops
-    cdef int32_t* counts = <int32_t*>realloc(order.counts, room * sizeof(int32_t))
+    cdef int32_t* counts = <int32_t*>realloc(order.counts, capacity * sizeof(int32_t))
     if counts != NULL:
         order.counts = counts
     if blocks == NULL or tops == NULL or counts == NULL:
         raise MemoryError
-    order.room = room
+    order.room = capacity
     return 0
 
 
@@ -271,10 +282,10 @@ cdef inline void set_top(Order* order, Py_ssize_t at) noexcept nogil:
     order.tops[at] = order.blocks[at][order.counts[at] - 1].score
 
 
-cdef inline int insert_ordered(Order* order, Element* one) except -1:
+cdef inline int insert_ordered(Order* order, Element* element) except -1:
     cdef Py_ssize_t block, index, half
     cdef Item* items
-    place_for(order, one, &block, &index)
+    place_for(order, element, &block, &index)
     if order.count == 0:
         insert_block(order, 0)
     elif order.counts[block] == order.block_room < BLOCK_MAX:
@@ -302,7 +313,7 @@ cdef inline int insert_ordered(Order* order, Element* one) except -1:
             set_top(order, block + 1)
     items = order.blocks[block]
     move_items(items, index + 1, items, index, order.counts[block] - index)
-    items[index] = Item(one.score, one)
+    items[index] = Item(element.score, element)
     order.counts[block] += 1
     set_top(order, block)
     return 0

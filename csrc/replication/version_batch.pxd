@@ -407,9 +407,11 @@ cdef inline int add_one(Work* work, Py_ssize_t i, Set* source, const View* view)
         # A new counter in a bucket with a default TTL is left to the handler.
         return AGAIN_STATUS
     memcpy(&amount, work.data + work.payload_starts[i], 8)
-    if source.entry_count >= LIMIT_ENTRIES or not whole_of(
-        source, view, &base
-    ) or not total_whole(view, &total):
+    if (
+        source.entry_count >= LIMIT_ENTRIES
+        or not whole_of(source, view, &base)
+        or not total_whole(view, &total)
+    ):
         return AGAIN_STATUS
     total += <int128>base + amount
     if not INT64_MIN <= total <= INT64_MAX:
@@ -564,9 +566,10 @@ cdef inline int call_back(Work* work, Py_ssize_t i, const Set* source, bint is_r
         return AGAIN_STATUS
     text, new_set = outcome
     if work.kinds[i] == CONTEXT_PUT_KIND:
-        if len(new_set) > work.slots[i].bytes_max or open_checked(
-            new_set, len(new_set), &result
-        ) != FAULT_NONE:
+        if (
+            len(new_set) > work.slots[i].bytes_max
+            or open_checked(new_set, len(new_set), &result) != FAULT_NONE
+        ):
             raise ValueError("a put has made no version set, or one with more than it has added")
         memcpy(work.sets + work.set_offsets[i], <const char*>new_set, len(new_set))
         work.set_offsets[i + 1] += len(new_set)

@@ -281,14 +281,14 @@ class CollectionIndex:
             self._drop(low)
             return
         payload = None if view.value is None else view.value.payload
-        stamps = [] if view.value is None else [written_at(view.value)]
+        timestamps = [] if view.value is None else [written_at(view.value)]
         state = low
         for value in values:
             # Tombstones are left out of the fingerprint, because replicas purge them at different times.
             if value.flags != TOMBSTONE:
                 state = _mixed(state, value[:2])
                 since = int.from_bytes(value.payload[:8], "little") if value.kind == TOTAL else 0
-                stamps += [since] * (since > view.bottom)
+                timestamps += [since] * (since > view.bottom)
         if view.total is not None:
             payload = self._add_up(self.kind, payload, view.total)
         assert payload is not None
@@ -298,7 +298,7 @@ class CollectionIndex:
             # A score that is not a number cannot be ranked.
             payload, score = b"", 0.0 if math.isnan(score) else score
         expiry = min(view.expires_at_ms, 2**48) if self.kind == HASH else -1
-        element = _Element(low, name, payload, score, max(stamps), min(stamps), state, expiry)
+        element = _Element(low, name, payload, score, max(timestamps), min(timestamps), state, expiry)
         if low in self._slots:
             old = self._all[self._slots[low]]
             if self.kind >= SORTED:
@@ -408,16 +408,20 @@ class CollectionIndex:
         self._check_sorted()
         inside = {name for _, name in self._order[max(0, first) : max(0, stop)]}
         chosen = [element for element in self._all if element.name in inside]
-        floor = min([latest, *(element.oldest - 1 for element in self._all if element.name not in inside)])
+        cleared_at = min(
+            [latest, *(element.oldest - 1 for element in self._all if element.name not in inside)]
+        )
         # A clear between an element's oldest and newest timestamp would hide only a part of it.
         for _ in range(_PASSES_MAX):
-            straddling = [element.oldest for element in chosen if element.oldest <= floor < element.newest]
+            straddling = [
+                element.oldest for element in chosen if element.oldest <= cleared_at < element.newest
+            ]
             if not straddling:
                 break
-            floor = min(straddling) - 1
+            cleared_at = min(straddling) - 1
         else:
             return self.floor, 0
-        hidden = [element.newest for element in chosen if element.newest <= floor]
+        hidden = [element.newest for element in chosen if element.newest <= cleared_at]
         return max([self.floor, *hidden]), len(hidden)
 
     def above(self, floor: int, in_memory: bool = False) -> CollectionIndex:

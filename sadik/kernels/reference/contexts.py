@@ -41,15 +41,17 @@ def decode(text: bytes, digest: bytes, key: bytes) -> tuple[list[tuple[int, int]
         raw = urlsafe_b64decode(text + b"==")
         numbers = [number for (number,) in struct.iter_unpack("<Q", raw[2:-8])]
         hint = numbers.pop(0) if raw[1] & 1 else None
-        floor = numbers.pop(0) if raw[1] & 2 else 0
+        flushed_at = numbers.pop(0) if raw[1] & 2 else 0
         clock = dict(zip(numbers[::2], numbers[1::2], strict=True))
         entries = sorted(clock.items())
         is_valid = (
-            (entries or floor) and all(clock.values()) and encode(entries, digest, key, hint, floor) == text
+            (entries or flushed_at)
+            and all(clock.values())
+            and encode(entries, digest, key, hint, flushed_at) == text
         )
     except (ValueError, IndexError, struct.error):
         return None
-    return (entries, floor) if is_valid else None
+    return (entries, flushed_at) if is_valid else None
 
 
 def decode_put(payload: bytes) -> tuple[bytes, bytes | None, bytes]:

@@ -408,15 +408,15 @@ def _meets_expiry(current: bytes, view: View, clock: _Clock) -> bool:
 
 def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tuple[int, View | None]:
     """Read the version set of operation ``i``; AGAIN if the command's handler must run it."""
-    floor, name, now_ms = item(batch.floors, "Q", i), batch.name(i), clock.now_ms
+    flushed_at, name, now_ms = item(batch.floors, "Q", i), batch.name(i), clock.now_ms
     is_key = not (item(batch.spaces, "I", i) >> 31 and is_element(name))
     kind = 0 if is_key else name[key_length(name)]
     if batch.kinds[i] & UPDATES and kind != (SORTED if batch.kinds[i] == SCORE else 0):
         return columns.AGAIN, None
     if is_key:
-        view = view_of(current, floor, now_ms)
+        view = view_of(current, flushed_at, now_ms)
         if not is_typed(current) and batch.kinds[i] in (GET, SET, LOOK, DELETE):
-            view = view._replace(bottom=floor)
+            view = view._replace(bottom=flushed_at)
         may_meet = batch.kinds[i] == ADD and (view.expires_at_ms >= 0 or is_typed(current))
         if may_meet and _meets_expiry(current, view, clock):
             return columns.AGAIN, None
@@ -431,11 +431,11 @@ def _see(batch: Batch, i: int, current: bytes, key: _Key, clock: _Clock) -> tupl
         if batch.kinds[i] in (SET, ADD, SCORE):
             # The command's handler creates the collection.
             return columns.AGAIN, None
-        return columns.OK, View(0, -1, floor, None, None)
+        return columns.OK, View(0, -1, flushed_at, None, None)
     if batch.kinds[i] == DELETE and key.view.expires_at_ms != -1:
         # A collection loses its expiry with its last element. Only the handler can tell which that is.
         return columns.AGAIN, None
-    view = view_of(current, max(floor, key.view.bottom), now_ms, element=True)
+    view = view_of(current, max(flushed_at, key.view.bottom), now_ms, element=True)
     adds = batch.kinds[i] in (SET, ADD, SCORE)
     if adds and _is_stamped_after(current, view, clock, key.view.expires_at_ms):
         return columns.AGAIN, None
@@ -520,8 +520,8 @@ def _replace(
         return columns.CLOCK, b""
     if clock.stamp_earliest and batch.kinds[i] & UPDATES:
         has_kinds = any(value.kind for value in decode(current)[1])
-        floor = view.bottom if has_kinds else item(batch.floors, "Q", i)
-        stamp = min(stamp, max(stamp_max(current) + 1, floor + 1, clock.stamp_earliest))
+        lower_bound = view.bottom if has_kinds else item(batch.floors, "Q", i)
+        stamp = min(stamp, max(stamp_max(current) + 1, lower_bound + 1, clock.stamp_earliest))
     flags = 0
     if deletes:
         flags, payload, batch.flags[i] = TOMBSTONE, b"", FLAG_DEAD

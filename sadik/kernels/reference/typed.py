@@ -127,8 +127,8 @@ def _head(value: Value) -> tuple[int, int, int] | None:
     """Decode a key's head as (clear timestamp, creation timestamp, kind). None for other values."""
     if value.kind != HEAD or value.flags == TOMBSTONE or len(value.payload) != _HEAD.size:
         return None
-    floor, created, kind = _HEAD.unpack(value.payload)
-    return floor, created, kind
+    cleared_at, created, kind = _HEAD.unpack(value.payload)
+    return cleared_at, created, kind
 
 
 def _kind_above(heads: Sequence[tuple[Value, tuple[int, int, int]]], bottom: int) -> int:
@@ -210,17 +210,17 @@ def _passed(value: Value, series_start: int, now_ms: int) -> int | None:
     return end if is_dead or (expiry >= 0 and (expiry <= now_ms or series_start > end)) else None
 
 
-def _look_at_element(values: Sequence[Value], floor: int, now_ms: int) -> View:
+def _look_at_element(values: Sequence[Value], key_cleared_at: int, now_ms: int) -> View:
     """The view of an element, without its total."""
     heads = [(value, head) for value in values if (head := _field_head(value))]
     untyped = [value for value in values if not _series(value) and not _field_head(value)]
     series_start = max((series[0] for value in values if (series := _series(value))), default=0)
     deleted = max((value.stamp for value in untyped if value.flags == TOMBSTONE), default=0)
-    bottom = max([floor, *(written_at(value) for value in values if not _series(value))])
+    bottom = max([key_cleared_at, *(written_at(value) for value in values if not _series(value))])
     candidates = [value for value in untyped if value.flags != TOMBSTONE]
     candidates += [value for value, (_, reach, has_value) in heads if has_value and reach >= deleted]
     winner = max(candidates, key=lambda value: (written_at(value), age(value)), default=None)
-    if winner is not None and written_at(winner) > floor:
+    if winner is not None and written_at(winner) > key_cleared_at:
         if (end := _passed(winner, series_start, now_ms)) is None:
             return View(0, winner.expires_at_ms, bottom, winner, None)
         bottom = max(bottom, end)
@@ -233,14 +233,16 @@ def _look_at_element(values: Sequence[Value], floor: int, now_ms: int) -> View:
     return View(0, -1, bottom, None, None)
 
 
-def _look_at_key(values: Sequence[Value], floor: int, now_ms: int) -> View:
+def _look_at_key(values: Sequence[Value], flushed_at: int, now_ms: int) -> View:
     """The view of a key, without its total."""
     heads = [(value, head) for value in values if (head := _head(value))]
-    untyped = [value for value in values if value.stamp > floor and not _series(value) and not _head(value)]
-    clears = [head[0] for value, head in heads if value.stamp > floor]
+    untyped = [
+        value for value in values if value.stamp > flushed_at and not _series(value) and not _head(value)
+    ]
+    clears = [head[0] for value, head in heads if value.stamp > flushed_at]
     clears += [int.from_bytes(value.metadata, "little") for value in untyped if _is_renewed(value, heads)]
     untyped = [value for value in untyped if not _is_renewed(value, heads)]
-    bottom = max([floor, *clears, *(value.stamp for value in untyped)])
+    bottom = max([flushed_at, *clears, *(value.stamp for value in untyped)])
     expires_at_ms = -1
     value = max(untyped, key=age, default=None)
     if value is not None and value.stamp < bottom:

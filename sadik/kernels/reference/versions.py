@@ -235,10 +235,10 @@ def validate(data: Buffer) -> None:
 
 
 def union(left: Entries, right: Entries) -> list[tuple[int, int]]:
-    stamps = dict(left)
+    seen = dict(left)
     for actor, stamp in right:
-        stamps[actor] = max(stamp, stamps.get(actor, 0))
-    return sorted(stamps.items())
+        seen[actor] = max(stamp, seen.get(actor, 0))
+    return sorted(seen.items())
 
 
 def uncovered(values: list[Value], covers: Entries) -> list[Value]:
