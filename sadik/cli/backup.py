@@ -1,4 +1,8 @@
-"""``sadik backup`` and ``sadik verify``, and what all commands that read a backup share."""
+"""``sadik backup`` and ``sadik verify``, and the helpers of all commands that read a backup.
+
+``backup_copy.py`` creates the checkpoints and copies their files. This module checks that enough nodes are
+reachable, restarts the copy if a checkpoint is lost, and reports the result.
+"""
 
 from __future__ import annotations
 
@@ -137,10 +141,10 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
                 report = _finish(copier, record)
             finally:
                 copier.release()
-    whole = sorted({node_of(copy.node) for copy in copies})
+    node_names = sorted({node_of(copy.node) for copy in copies})
     document = {
         "directory": directory,
-        "nodes": whole,
+        "nodes": node_names,
         "missing": missing,
         "files": copier.count,
         "bytes": copier.copied + copier.linked,
@@ -155,7 +159,7 @@ def backup(session: CliSession, directory: str, since: str | None, partial: bool
     total, copied = (tables.size(number) for number in (copier.copied + copier.linked, copier.copied))
     session.show(
         document,
-        f"{counted(len(whole), 'node')} in {directory}: {total}, of which {copied} were copied",
+        f"{counted(len(node_names), 'node')} in {directory}: {total}, of which {copied} were copied",
     )
     if missing and _is_complete(missing, status):
         session.note(
@@ -200,7 +204,7 @@ def _copy_cluster(
     access = access_to(session, members, status["cluster_id"])
     nodes = access.remotes
     holders = {node["node"] for node in fetch_document(session.remote, "/v1/layout")["nodes"]}
-    names = {one["node"] for one in members if node_of(one["node"]) in holders}
+    names = {member["node"] for member in members if node_of(member["node"]) in holders}
     missing = sorted((holders | names) - nodes.keys())
     if not (partial or _is_complete(missing, status)):
         away = ", ".join(missing)
@@ -267,14 +271,20 @@ def _note_shared_files(session: CliSession, copier: BackupCopier) -> None:
 
 
 def _copy_of(node: str, held: Sequence[OpenCheckpoint]) -> NodeCopy:
-    """The entry of a node in the file ``BACKUP``, once none of its checkpoints is pending."""
-    own = [one for one in held if one.node == node]
-    manifests = {one.log: manifest_digest(one.content(f"{one.log}/{MANIFEST_FILE}")) for one in own}
+    """Build a node's entry for the file ``BACKUP``. None of its checkpoints may still be pending."""
+    own = [checkpoint for checkpoint in held if checkpoint.node == node]
+    manifests = {
+        checkpoint.log: manifest_digest(checkpoint.content(f"{checkpoint.log}/{MANIFEST_FILE}"))
+        for checkpoint in own
+    }
     return NodeCopy(node, directory_of(node), manifests)
 
 
 def _flaw_of(earlier: str, cluster_id: str) -> str:
-    """The reason why a backup cannot build on an earlier one, or "". A daily backup must not stop for it."""
+    """Return why ``earlier`` cannot be the base of an incremental backup, or "" if it can.
+
+    This does not raise, because an unusable base must not stop a daily backup.
+    """
     try:
         record = read_record(SystemFiles(), earlier)
     except (WrongFormat, OSError) as error:

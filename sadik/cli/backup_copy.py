@@ -1,9 +1,10 @@
 """Makes the checkpoints of a backup, and copies their files.
 
-Each node makes a checkpoint, and keeps its files until they are copied. A file on the backup's disk gets a
-hard link, and other files are read from their node. The checkpoints of hints are made before those of data.
-So a hint that is delivered meanwhile is in one of the two. The finished copy is verified while the nodes
-still keep their files, so a damaged file of an earlier backup can be replaced.
+``sadik backup`` calls this module. Each node makes a checkpoint of each log, and keeps its files until they
+are copied. A file on the backup's disk is hard-linked, and other files are downloaded from their node. All
+hint logs are checkpointed before any data log, so a hint that is delivered meanwhile is in at least one of
+the two. The finished copy is verified while the nodes still keep their files, so a damaged file taken from an
+earlier backup can be downloaded again.
 
 Requests are retried (``remote.py``). If a checkpoint is lost all the same, as when its node restarts, the
 backup begins again with new checkpoints of all nodes, and reuses the segments that it has copied.
@@ -85,8 +86,8 @@ class OpenCheckpoint(NamedTuple):
 
     def wait(self, *, retries: bool = True) -> None:
         """Wait a moment for the files of a pending checkpoint."""
-        order = {"of": self.log, "checkpoint": self.document["checkpoint"], **self.relayed}
-        self.document.update(_post(self.remote, order, retries=retries))
+        request = {"of": self.log, "checkpoint": self.document["checkpoint"], **self.relayed}
+        self.document.update(_post(self.remote, request, retries=retries))
 
     def renew(self) -> None:
         """Tell the node that the files are still wanted. A failure matters only once a file is needed."""
@@ -169,7 +170,7 @@ class BackupCopier:
         for name in held.document["contents"]:
             self._write(f"{destination}/{name}", held.content(name))
         headers = {segment_name(it.header.number): it.header for it in held.manifest().segments}
-        before = f"{self.since}/{directory_of(held.node)}" if self.since else None
+        earlier = f"{self.since}/{directory_of(held.node)}" if self.since else None
         abandoned = [f"{directory}/{directory_of(held.node)}" for directory in self._abandoned]
         for file in held.document["files"]:
             name, size = file["name"], file["bytes"]
@@ -180,7 +181,7 @@ class BackupCopier:
             if self._link(source, f"{destination}/{name}", size, salt):
                 self.linked += size
                 self.shared += size
-            elif before is not None and self._take(f"{before}/{name}", f"{destination}/{name}", size, salt):
+            elif earlier is not None and self._take(f"{earlier}/{name}", f"{destination}/{name}", size, salt):
                 self._reused[f"{destination}/{name}"] = held, name, size
                 self.linked += size
             elif any(self._take(f"{old}/{name}", f"{destination}/{name}", size, salt) for old in abandoned):
@@ -313,8 +314,9 @@ def make_checkpoints(
 ) -> list[OpenCheckpoint]:
     """Make a checkpoint of each log of each process.
 
-    Old replicas give data back once a layout has settled, and the conversion of a bucket moves its keys.
-    Where that happens between two checkpoints, a key may be in neither: then all are made again.
+    Former replicas delete their data once a layout has settled, and the conversion of a bucket moves its
+    keys. If either happens between two checkpoints, a key may be in neither, so all checkpoints are made
+    again.
     """
     groups, nodes = whole_nodes.by_node(members), access.remotes
     for _ in range(_TRIES):
@@ -328,7 +330,8 @@ def make_checkpoints(
                     # A retry may leave a second checkpoint, which its node releases when the lease ends.
                     document = _post(remote, {"of": log, **named})
                     held.append(OpenCheckpoint(node, remote, access.relayed(node), log, document))
-            # The two checkpoints of the last node have all other checkpoints of data between them.
+            # Detect a conversion: each node's two checkpoints must report the same conversion state. This
+            # suffices because all other data checkpoints are made between the two of the last node.
             marks = {(checkpoint.node, checkpoint.document.get("conversions")) for checkpoint in held}
             if len(marks) == len(nodes) and _layout_step(session) == before:
                 return held
@@ -348,16 +351,16 @@ def _layout_step(session: CliSession) -> tuple[int, str]:
 
 
 def fetch_document(remote: Remote, path: str) -> Document:
-    """``Remote.get`` with the retries of a long job."""
+    """Like ``Remote.get``, but with the retries that a long-running job needs."""
     return remote.parsed(remote.ask("GET", path, idempotent=True))
 
 
-def _post(remote: Remote, order: Document, *, retries: bool = True) -> Document:
+def _post(remote: Remote, request: Document, *, retries: bool = True) -> Document:
     answer = remote.ask(
         "POST",
         "/v1/checkpoints",
         headers={"Content-Type": "application/json"},
-        body=json.dumps(order).encode(),
+        body=json.dumps(request).encode(),
         timeout_s=_CHECKPOINT_TIMEOUT_S,
         idempotent=retries,
     )

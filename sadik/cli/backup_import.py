@@ -1,6 +1,7 @@
 """``sadik import`` with a backup as its source: writes the backup's keys anew.
 
-A restore merges, so later writes, deletes and flushes win. An import makes new writes, which undo them.
+A restore merges the old versions into the cluster, so later writes, deletes and flushes win. An import issues
+new writes, which override those later changes.
 """
 
 from __future__ import annotations
@@ -121,7 +122,9 @@ class _BackupImport:
     def write(self) -> None:
         with self.writer.running():
             keys = self._keys(self.writer.show_progress)
-            self.writer.write(Destination(self._target), ((found.key, lines) for found, lines in keys))
+            self.writer.write(
+                Destination(self._target), ((backed_up.key, lines) for backed_up, lines in keys)
+            )
         self._report(self.writer.written, "written", {})
 
     def preview(self) -> None:
@@ -129,10 +132,10 @@ class _BackupImport:
         examples: list[str] = []
         survey = KeySurvey()
         with KeyProgress(self._session, "checking") as progress:
-            for found, _ in self._keys(lambda: progress.show(survey.keys, self._position)):
-                survey.count(self._target, found.key, *_extent(found))
+            for backed_up, _ in self._keys(lambda: progress.show(survey.keys, self._position)):
+                survey.count(self._target, backed_up.key, *_extent(backed_up))
                 if len(examples) < _EXAMPLES:
-                    examples.append(tables.preview(found.key))
+                    examples.append(tables.preview(backed_up.key))
         remote = self._session.remote
         lacking = [*quota_shortages(survey, remote)]
         # A user with the permissions of one bucket cannot see the nodes.
@@ -153,14 +156,14 @@ class _BackupImport:
     ) -> Iterator[tuple[BackedUpKey, bytes | Iterable[bytes]]]:
         now_ms = 0
         with closing(keys_in(self._contents, self._bucket)) as keys:
-            for number, found in enumerate(keys):
+            for number, backed_up in enumerate(keys):
                 if not number % _PROGRESS_KEYS:
-                    self._position, now_ms = found.position, SystemClock().wall_ms()
+                    self._position, now_ms = backed_up.position, SystemClock().wall_ms()
                     show_progress()
-                if self._matches(found.key):
-                    if (encoded := self._encoded(found, now_ms)) is not None:
-                        yield found, encoded
-                    elif _has_expired(found.item[2], now_ms):
+                if self._matches(backed_up.key):
+                    if (encoded := self._encoded(backed_up, now_ms)) is not None:
+                        yield backed_up, encoded
+                    elif _has_expired(backed_up.item[2], now_ms):
                         self.writer.expired += 1
 
     def _matches(self, key: bytes) -> bool:
@@ -169,35 +172,35 @@ class _BackupImport:
                 return True
         return False
 
-    def _encoded(self, found: BackedUpKey, now_ms: int) -> bytes | Iterable[bytes] | None:
+    def _encoded(self, backed_up: BackedUpKey, now_ms: int) -> bytes | Iterable[bytes] | None:
         """The lines of a key, or None if it has neither a value nor an element."""
-        view = typed.look(found.item[2], 0, now_ms)
-        head: dict[str, Any] = {"encoding": "base64", "key": found.key}
+        view = typed.look(backed_up.item[2], 0, now_ms)
+        head: dict[str, Any] = {"encoding": "base64", "key": backed_up.key}
         # An explicit -1 overrides the target's default TTL.
         expiry = {"expires_at_ms": view.expires_at_ms} if view.expires_at_ms >= 0 or self._has_ttl else {}
         if view.kind:
-            lines = _collection_lines(head | expiry, view.kind, found.elements(view, now_ms))
+            lines = _collection_lines(head | expiry, view.kind, backed_up.elements(view, now_ms))
             return None if (first := next(lines, None)) is None else chain([first], lines)
-        values = found.values(view, now_ms)
+        values = backed_up.values(view, now_ms)
         if len(values) > 1 and self._is_exact:
             self.writer.siblings_dropped += len(values) - 1
             resolve = partial(self._contents.merged.buckets.resolvers.resolve_or_none, self._bucket)
-            values = versions.siblings(in_exact_form(found.item, 0, now_ms, resolve), 0, now_ms)
+            values = versions.siblings(in_exact_form(backed_up.item, 0, now_ms, resolve), 0, now_ms)
         if not values:
             return None
         if len(values) > 1 or values[0].metadata or not has_value(view):
             return [encode_line(head | {"siblings": [*map(_sibling, values)], "replace": True})]
         if not expiry:
-            return string_line(found.key, values[0].payload)
+            return string_line(backed_up.key, values[0].payload)
         return [encode_line(head | expiry | {"value": values[0].payload})]
 
 
-def _extent(found: BackedUpKey) -> tuple[int, int]:
+def _extent(backed_up: BackedUpKey) -> tuple[int, int]:
     """The number of a key's live elements, and the bytes of their names and of its values."""
-    view = typed.look(found.item[2], 0, now_ms := SystemClock().wall_ms())
+    view = typed.look(backed_up.item[2], 0, now_ms := SystemClock().wall_ms())
     if not view.kind:
-        return 0, sum([len(value.payload) for value in found.values(view, now_ms)])
-    sizes = [len(name) + len(value) for name, value, _ in found.elements(view, now_ms)]
+        return 0, sum([len(value.payload) for value in backed_up.values(view, now_ms)])
+    sizes = [len(name) + len(value) for name, value, _ in backed_up.elements(view, now_ms)]
     return len(sizes), sum(sizes)
 
 
@@ -209,8 +212,8 @@ def _has_expired(stored: bytes, now_ms: int) -> bool:
 def _sibling(value: versions.Value) -> dict[str, Any]:
     metadata = decode_metadata(value.metadata)
     kind = None if metadata.content_type == CONTENT_TYPE_DEFAULT else metadata.content_type
-    facts = {"expires_at_ms": value.expires_at_ms, "content_type": kind, "metadata": metadata.fields}
-    return {"value": value.payload, **facts}
+    attributes = {"expires_at_ms": value.expires_at_ms, "content_type": kind, "metadata": metadata.fields}
+    return {"value": value.payload, **attributes}
 
 
 def _collection_lines(head: dict[str, Any], kind: int, elements: Iterable[Element]) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""``sadik bucket``: the properties of buckets."""
+"""``sadik bucket``: lists, configures and removes buckets through the HTTP API."""
 
 from __future__ import annotations
 
@@ -166,8 +166,8 @@ def list_(session: CliSession) -> None:
     """List all buckets."""
     document = session.remote.get("/v1/buckets")
     # Names are quoted only on a terminal, as ls does, because a script reads them without a shell.
-    shown = quoted if session.is_read_by_people else tables.printable
-    names = [Text(shown(unquote_to_bytes(name))) for name in document["buckets"]]
+    format_name = quoted if session.is_read_by_people else tables.printable
+    names = [Text(format_name(unquote_to_bytes(name))) for name in document["buckets"]]
     session.show(document, *names)
 
 
@@ -185,7 +185,10 @@ class _SetCommand(RemoteCommand):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = {
-            name: one for one in self.get_params(ctx) for name in one.opts if isinstance(one, click.Option)
+            name: option
+            for option in self.get_params(ctx)
+            for name in option.opts
+            if isinstance(option, click.Option)
         }
         words: list[str] = []
         has_name = is_value = False
@@ -201,7 +204,7 @@ class _SetCommand(RemoteCommand):
 
 def _as_option(ctx: click.Context, word: str) -> str:
     name, has_value, value = word.partition("=")
-    options = {one.name: one for one in _PROPERTIES}
+    options = {option.name: option for option in _PROPERTIES}
     if not has_value or (option := options.get(name.replace("-", "_"))) is None:
         raise click.UsageError(
             f"{word!r} is no PROPERTY=VALUE; there are {', '.join(map(str, options))}", ctx
@@ -214,10 +217,13 @@ def _as_option(ctx: click.Context, word: str) -> str:
 
 
 def _change(session: CliSession, /, name: str, **given: Any) -> None:
-    changes = {what: one for what, one in given.items() if one is not None}
-    # Zero takes a property away.
+    changes = {field: value for field, value in given.items() if value is not None}
+    # The options parse "reset this property" as 0, which is sent as null. For ``partition``, 0 is a real
+    # value.
     changes |= {
-        what: None for what, one in changes.items() if one == 0 and one is not False and what != "partition"
+        field: None
+        for field, value in changes.items()
+        if value == 0 and value is not False and field != "partition"
     }
     if not changes:
         raise click.UsageError("say what is to change")

@@ -186,8 +186,8 @@ def _pairs(summary: Summary) -> dict[str, dict[str, int]]:
 def _verdict_document(verdict: Verdict) -> dict[str, Any]:
     return {
         "seed": verdict.seed,
-        "violations": [one._asdict() for one in verdict.violations],
-        "counted": [one._asdict() for one in verdict.counted],
+        "violations": [violation._asdict() for violation in verdict.violations],
+        "counted": [violation._asdict() for violation in verdict.counted],
         "hash": verdict.hash,
     }
 
@@ -249,14 +249,14 @@ def trial(
         verdict = simulate(plan)
         print(json.dumps(_verdict_document(verdict), indent=2))
     else:
-        story = plan.lines()
+        timeline = plan.lines()
         try:
-            verdict = simulate(plan, story.append, messages=messages)
-            story += [f"counted, {law}: {text}" for law, text in verdict.counted]
-            story += [f"violation, {law}: {text}" for law, text in verdict.violations] or ["no violation"]
+            verdict = simulate(plan, timeline.append, messages=messages)
+            timeline += [f"counted, {law}: {text}" for law, text in verdict.counted]
+            timeline += [f"violation, {law}: {text}" for law, text in verdict.violations] or ["no violation"]
         finally:
             # A trial that crashes, or spins until Ctrl-C, still shows how it got there.
-            print("\n".join(story))
+            print("\n".join(timeline))
     return EXIT_OK if verdict.clean else EXIT_FAILED
 
 

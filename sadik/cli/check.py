@@ -1,4 +1,7 @@
-"""``sadik check``: which consistency models a history keeps. The checkers are imported when they run."""
+"""``sadik check``: reports which consistency models a recorded history satisfies.
+
+The checkers are imported only when the command runs.
+"""
 
 from __future__ import annotations
 
@@ -77,89 +80,102 @@ def history(
     from sadik.study.histories.verdicts import excerpt, judge, story
 
     try:
-        found = read_history(Path(path).read_bytes())
+        recorded = read_history(Path(path).read_bytes())
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
     except InvalidRequest as error:
         raise click.UsageError(f"{path}: {error}") from None
-    if out is not None and found.run is None:
+    if out is not None and recorded.run is None:
         raise click.UsageError(f"--out needs a run file, and {path} is the history of another store")
-    verdicts = judge(found, versions=versions, age_ms=age_ms)
-    names = {one.model.replace(" ", "-"): one for one in verdicts}
+    verdicts = judge(recorded, versions=versions, age_ms=age_ms)
+    names = {verdict.model.replace(" ", "-"): verdict for verdict in verdicts}
     required = [name.lower().replace(" ", "-") for name in require]
     if unknown := [name for name in required if name not in names]:
         raise click.UsageError(f"--require: there is no model {unknown[0]}; there are {', '.join(names)}")
-    stories = {one.model: story(one.example, is_timed=found.is_timed) for one in verdicts if one.example}
-    stories |= {one.model: exact.story(one.requests) for one in verdicts if one.requests}
+    timelines = {
+        verdict.model: story(verdict.example, is_timed=recorded.is_timed)
+        for verdict in verdicts
+        if verdict.example
+    }
+    timelines |= {verdict.model: exact.story(verdict.requests) for verdict in verdicts if verdict.requests}
     scenarios: dict[str, str] = {}
-    if out is not None and found.run is not None:
+    if out is not None and recorded.run is not None:
         try:
             Path(out).mkdir(parents=True, exist_ok=True)
-            for name, one in names.items():
-                if one.example:
-                    Path(out, f"{name}.jsonl").write_bytes(encode_run(excerpt(found.run, one.example)))
-                    if text := scenario_of(found.run, one, versions=versions, age_ms=age_ms):
-                        scenarios[one.model] = str(Path(out, f"{name}.txt"))
-                        Path(scenarios[one.model]).write_text(text, "utf-8")
-                elif one.requests:
-                    Path(out, f"{name}.jsonl").write_bytes(encode_run(exact.excerpt(found.run, one.requests)))
+            for name, verdict in names.items():
+                if verdict.example:
+                    Path(out, f"{name}.jsonl").write_bytes(encode_run(excerpt(recorded.run, verdict.example)))
+                    if text := scenario_of(recorded.run, verdict, versions=versions, age_ms=age_ms):
+                        scenarios[verdict.model] = str(Path(out, f"{name}.txt"))
+                        Path(scenarios[verdict.model]).write_text(text, "utf-8")
+                elif verdict.requests:
+                    Path(out, f"{name}.jsonl").write_bytes(
+                        encode_run(exact.excerpt(recorded.run, verdict.requests))
+                    )
         except OSError as error:
             raise click.UsageError(f"--out: cannot write {error.filename}: {error.strerror}") from None
     if as_json or context.find_root().params.get("as_json"):
         models = [
             {
-                "model": one.model,
-                "verdict": one.word,
-                "unit": one.unit,
-                "judged": one.judged,
-                "broken": one.broken,
-                "unjudged": one.unjudged,
-                "causes": one.causes,
-                "example": [access.number for access in one.example],
-                "exact_example": [request.number for request in one.requests],
-                "story": stories.get(one.model, []),
-                "scenario": scenarios.get(one.model),
+                "model": verdict.model,
+                "verdict": verdict.word,
+                "unit": verdict.unit,
+                "judged": verdict.judged,
+                "broken": verdict.broken,
+                "unjudged": verdict.unjudged,
+                "causes": verdict.causes,
+                "example": [access.number for access in verdict.example],
+                "exact_example": [request.number for request in verdict.requests],
+                "story": timelines.get(verdict.model, []),
+                "scenario": scenarios.get(verdict.model),
             }
-            for one in verdicts
+            for verdict in verdicts
         ]
-        print(json.dumps({"models": models, "keys_left_out": found.left_out, "notes": found.notes}, indent=2))
+        print(
+            json.dumps(
+                {"models": models, "keys_left_out": recorded.left_out, "notes": recorded.notes}, indent=2
+            )
+        )
     else:
         table = FittingTable("model", "verdict", "broken by", "not judged")
-        for one in verdicts:
-            broken = f"{one.broken:,} of {one.judged:,} {one.unit}" if one.judged else "-"
+        for verdict in verdicts:
+            broken = f"{verdict.broken:,} of {verdict.judged:,} {verdict.unit}" if verdict.judged else "-"
             table.add_row(
-                one.model, one.word, broken, counted(one.unjudged, one.unit[:-1]) if one.unjudged else ""
+                verdict.model,
+                verdict.word,
+                broken,
+                counted(verdict.unjudged, verdict.unit[:-1]) if verdict.unjudged else "",
             )
         people().print(table)
-        for line in [*_omissions(verdicts), *found.notes]:
+        for line in [*_omissions(verdicts), *recorded.notes]:
             people().print(Text(line))
-        _print_counter_examples(stories, "ms" if found.is_timed else "events")
-        if out is not None and stories:
+        _print_counter_examples(timelines, "ms" if recorded.is_timed else "events")
+        if out is not None and timelines:
             print()
-            for model in stories:
+            for model in timelines:
                 print(f"{model}: {scenarios.get(model, 'no scenario was found, so repeat the seed')}")
     return int(any(names[name].word != "kept" for name in required))
 
 
 def _omissions(verdicts: list[Verdict]) -> list[str]:
-    """A sentence for each cause for which some model has not judged something."""
+    """Return one sentence for each reason why a model's checker skipped part of the history."""
     counts: dict[str, dict[str, int]] = {}
-    for one in verdicts:
-        for cause, count in one.causes.items():
-            counts.setdefault(cause, {})[one.unit.removesuffix("s")] = count
+    for verdict in verdicts:
+        for cause, count in verdict.causes.items():
+            counts.setdefault(cause, {})[verdict.unit.removesuffix("s")] = count
     return [
         f"Not judged ({', '.join(counted(count, unit) for unit, count in units.items())}): {cause}."
         for cause, units in counts.items()
     ]
 
 
-def _print_counter_examples(stories: dict[str, list[str]], unit: str) -> None:
+def _print_counter_examples(timelines: dict[str, list[str]], unit: str) -> None:
     """Print each counter-example once, below all models that it breaks."""
     models: dict[tuple[str, ...], list[str]] = {}
-    for model, lines in stories.items():
+    for model, lines in timelines.items():
         models.setdefault(tuple(lines), []).append(model)
-    for told, names in models.items():
+    for timeline, names in models.items():
         people().print(Text(f"\nAgainst {', '.join(names)} (times in {unit}):", style="bold"))
-        if len(told) > _LINES_SHOWN:
-            print(f"({counted(len(told) - _LINES_SHOWN, 'earlier operation')}; --json has all)")
-        print("\n".join(told[-_LINES_SHOWN:]))
+        if len(timeline) > _LINES_SHOWN:
+            print(f"({counted(len(timeline) - _LINES_SHOWN, 'earlier operation')}; --json has all)")
+        print("\n".join(timeline[-_LINES_SHOWN:]))

@@ -1,8 +1,7 @@
 """The commands that inspect and change a cluster: ``sadik status``, ``members``, ``plan`` and others.
 
-The layout changes in three steps: plan changes (``join``, ``leave``, ``replace``, ``weight``), look at
-them (``plan``), and ``commit`` the version that was looked at. Data moves after the commit
-(``sadik.cli.moves``).
+A layout change has three steps: stage the changes (``join``, ``leave``, ``replace``, ``weight``), review them
+(``plan``), and ``commit`` the reviewed version. Rebalancing starts after the commit (``sadik.cli.moves``).
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _GRACE_S: Final = 10.0
 _REPAIR_PAUSES: Final = Backoff(200, 5000)
 """The pauses before partitions with unbuilt Merkle trees are compared again."""
 _LINK_ROUNDS: Final = 5
-"""A repair is repeated this often while running nodes lack a link, which takes about six seconds."""
+"""Maximum repair retries while running nodes are not yet connected. They take about six seconds."""
 _BUILD_PATIENCE_S: Final = 300.0
 """A repair gives up if no further tree is built for this time."""
 # A commit asks a majority of the nodes, and may have to wait for the timeouts of dead ones.
@@ -90,9 +89,9 @@ def doctor(session: CliSession, url: str | None, without_data: bool) -> int:
     if without_data:
         raise click.UsageError("--without-data goes only with --redis")
     document = session.remote.get("/v1/overview")
-    found = document["troubles"]
-    session.show({"troubles": found}, *tables.troubles(found, len(document["nodes"])))
-    return 1 if found else 0
+    problems = document["troubles"]
+    session.show({"troubles": problems}, *tables.troubles(problems, len(document["nodes"])))
+    return 1 if problems else 0
 
 
 @click.command(cls=RemoteCommand)
@@ -202,8 +201,8 @@ def commit(session: CliSession, planned: tuple[int, str], force: bool, wait: boo
     if force:
         session.note("warning: committing without asking for a majority", style="yellow")
     version, name = planned
-    order = {"version": version, "force": force} | ({"plan": name} if name else {})
-    document = session.remote.post("/v1/layout/commit", order, timeout_s=_COMMIT_TIMEOUT_S)
+    request = {"version": version, "force": force} | ({"plan": name} if name else {})
+    document = session.remote.post("/v1/layout/commit", request, timeout_s=_COMMIT_TIMEOUT_S)
     session.show(document, *tables.ring(document))
     return moves.follow(session, version) if wait else 0
 
@@ -314,7 +313,7 @@ def _stage(session: CliSession, *changes: Document) -> None:
         try:
             document = session.remote.post("/v1/layout/stage", change, timeout_s=_COMMIT_TIMEOUT_S)
         except RemoteError as error:
-            if staged := ", ".join(one["node"] for one in changes[:number]):
+            if staged := ", ".join(earlier["node"] for earlier in changes[:number]):
                 detail = f"the change of {staged} is planned, but not that of {change['node']}: {error}"
                 raise RemoteError({**error.document, "detail": detail}, error.status) from None
             raise
@@ -349,8 +348,8 @@ def hints(session: CliSession, wait: bool, timeout_ms: int, everywhere: bool) ->
         document = remote.get("/v1/hints")
         if wait:
             before = _lost_hints(document)
-            path, question = "/v1/hints/wait", {"timeout_ms": timeout_ms}
-            document = remote.post(path, question, timeout_s=timeout_ms / 1000 + _GRACE_S)
+            path, request = "/v1/hints/wait", {"timeout_ms": timeout_ms}
+            document = remote.post(path, request, timeout_s=timeout_ms / 1000 + _GRACE_S)
             lost += _lost_hints(document) - before
         return document
 
@@ -390,7 +389,11 @@ def repair(session: CliSession, partition: int | None, everywhere: bool) -> int:
             f"this node has nothing to compare in partition {partition}; --all asks every node", "yellow"
         )
         return 1
-    return 1 if any(one.get("errors") or one.get("partitions_unbuilt") for one in documents) else 0
+    return (
+        1
+        if any(document.get("errors") or document.get("partitions_unbuilt") for document in documents)
+        else 0
+    )
 
 
 def _show_each(
@@ -423,9 +426,9 @@ def _lacks_link(error: str, running: Collection[str]) -> bool:
 async def _repair(
     session: CliSession, remote: Remote, partition: int | None, running: Collection[str]
 ) -> Document:
-    """Run rounds of repair until all Merkle trees were compared, and return the sums."""
+    """Repeat anti-entropy until all Merkle trees were compared. Returns the totals of all rounds."""
     clock = SystemClock()
-    changed_ns, rounds, least = clock.monotonic_ns(), 1, 0
+    changed_ns, rounds, unbuilt_min = clock.monotonic_ns(), 1, 0
     document = await _follow(session, remote, partition)
     while True:
         if errors := document.get("errors"):
@@ -433,10 +436,10 @@ async def _repair(
                 break
         elif not (unbuilt := document.get("partitions_unbuilt")):
             break
-        elif not least or unbuilt < least:
-            if not least:
+        elif not unbuilt_min or unbuilt < unbuilt_min:
+            if not unbuilt_min:
                 session.note(f"waiting until the trees of {counted(unbuilt, 'partition')} are built")
-            changed_ns, least = clock.monotonic_ns(), unbuilt
+            changed_ns, unbuilt_min = clock.monotonic_ns(), unbuilt
         elif clock.monotonic_ns() - changed_ns > _BUILD_PATIENCE_S * 1e9:
             break
         await asyncio.sleep(_REPAIR_PAUSES.after(rounds) / 1000)
@@ -448,7 +451,8 @@ async def _repair(
 
 
 async def _follow(session: CliSession, remote: Remote, partition: int | None) -> Document:
-    # Nothing else runs on this loop, so asking may block it.
+    """Start one round of anti-entropy on a node, and show a progress bar until it ends."""
+    # Nothing else runs on this event loop, so the HTTP requests may block it.
     document = remote.post("/v1/repair", {"partition": partition})
     columns: list[Any] = [TextColumn("comparing"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn()]
     columns.append(TextColumn("keys repaired: {task.fields[repaired]}"))
