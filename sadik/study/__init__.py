@@ -13,8 +13,9 @@ A study is a module. ``balance`` is a short one to start from; ``docs/study/stud
     def run(options: Options) -> Table:
         return Table(("nodes", "share"), [(3, 0.33), (5, 0.2)])
 
-It may also have ``PLOTS`` (a sequence of ``Plot``), ``PUBLISHED`` (a ``Published``: figures of a paper, shown
-beside ours), and ``INPUT`` (a few words on the file that ``--input`` names, read as ``options.input``).
+It may also define ``PLOTS`` (a sequence of ``Plot``), ``PUBLISHED`` (a paper's results, shown next to the
+measured ones), and ``INPUT`` (a short description of the file that ``--input`` names, which the study reads
+as ``options.input``).
 """
 
 from __future__ import annotations

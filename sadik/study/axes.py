@@ -14,7 +14,7 @@ from sadik.study.interface import Plot, Table
 _LOG_X_FACTOR: Final = 8
 """Values of x that differ by a smaller factor stay on a linear axis."""
 _LOG_Y_FACTOR: Final = 20
-"""Beyond this factor, a linear axis shows the smallest figure as 0."""
+"""If y spans more than this factor, a linear axis would draw the smallest value as 0."""
 
 
 def fitted(plot: Plot, table: Table) -> tuple[Plot, Table]:
@@ -26,9 +26,9 @@ def fitted(plot: Plot, table: Table) -> tuple[Plot, Table]:
         if x and len(set(ours.column(x))) > 1:
             others = [name for name in table.varied if name not in (x, plot.panels, *plot.by, *plot.where)]
             plot = replace(plot, x=x, by=(*others, *plot.by))
-            place = ours.columns.index(x)
+            x_index = ours.columns.index(x)
             # Values may be given in any order, and a line must not turn back.
-            ours = Table(ours.columns, sorted(ours.rows, key=itemgetter(place)))
+            ours = Table(ours.columns, sorted(ours.rows, key=itemgetter(x_index)))
     if plot.log != "auto":
         return plot, ours
     xs = ours.column(plot.x)
@@ -54,5 +54,7 @@ def _suit_log_axis(values: Sequence[float]) -> bool:
     """Whether the values lie more evenly on a logarithmic axis than on a linear one."""
     if len(values) < 3 or values[-1] < _LOG_X_FACTOR * values[0]:
         return False
-    logarithmic, linear = (np.diff(places).max() / np.ptp(places) for places in (np.log(values), values))
+    logarithmic, linear = (
+        np.diff(positions).max() / np.ptp(positions) for positions in (np.log(values), values)
+    )
     return bool(logarithmic < linear)

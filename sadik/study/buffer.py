@@ -30,7 +30,7 @@ SECONDS: Final = 75
 SYNCED: Final = {"all": 3, "one": 1, "none": 0}
 """The number of copies, out of three, that sync a write before they answer."""
 LOADS: Final = (40, 400)
-"""The measured loads, in writes a second."""
+"""The measured loads, in writes per second."""
 REQUESTS: Final = 12_000
 CUTS: Final = 2
 """The number of power cuts in each repetition."""
@@ -64,8 +64,8 @@ def run(options: Options) -> Table:
     found = dict(zip(points, options.repeat(_run, [(*point, requests) for point in points]), strict=True))
     rows = []
     for (synced, per_s), runs in found.items():
-        mean = mean_of([one.writes.times_ms for one in runs])
-        lost = share_of([one.lost for one in runs], [one.last for one in runs])
+        mean = mean_of([repetition.writes.times_ms for repetition in runs])
+        lost = share_of([repetition.lost for repetition in runs], [one.last for one in runs])
         rows.append((synced, per_s, mean, _p999(runs), lost, factor_of(_p999, runs, found["all", per_s])))
     notes = failure_notes(Load(writes=run.writes) for runs in found.values() for run in runs)
     return Table(
@@ -74,7 +74,7 @@ def run(options: Options) -> Table:
 
 
 def _p999(runs: Sequence[_BufferRun]) -> Estimate:
-    return quantile_of([one.writes.times_ms for one in runs], 0.999)
+    return quantile_of([repetition.writes.times_ms for repetition in runs], 0.999)
 
 
 def _run(seed: str, item: tuple[str, int, int]) -> _BufferRun:
@@ -109,10 +109,10 @@ async def _measure_power_cut(bed: Testbed, number: int, pause_s: float) -> tuple
     await bed.load(add, per_s=100, seconds=1)
     await bed.lose_power()
     for _ in range(2):
-        told = Load()
-        reader = bed.client(told)
+        read_back = Load()
+        reader = bed.client(read_back)
         for key in keys:
             await reader.get(key)
         # Replicas that lost a write may answer first. The late answer of one that has it repairs them.
         await bed.sleep(1)
-    return len(keys), told.reads.stale
+    return len(keys), read_back.reads.stale

@@ -20,7 +20,9 @@ def shown(cell: Cell | Estimate) -> str:
         if value is None or low is None or high is None or high - low <= 1e-9 * abs(value):
             return shown(value)
         digits = max(0, 1 - floor(log10((high - low) / 2)))
-        value_text, low_text, high_text = (f"{one:,.{digits}f}" if one else "0" for one in (value, low, high))
+        value_text, low_text, high_text = (
+            f"{number:,.{digits}f}" if number else "0" for number in (value, low, high)
+        )
         return f"{value_text} [{low_text}, {high_text}]"
     if cell is None:
         return "-"
@@ -32,7 +34,7 @@ def shown(cell: Cell | Estimate) -> str:
 
 
 def html_table(columns: Sequence[tuple[str, Sequence[Cell | Estimate]]]) -> str:
-    """The columns of ``Table.folded`` as HTML. The sample size stands below each figure that has one."""
+    """Render the columns of ``Table.folded`` as HTML, with the sample size below each estimate."""
 
     def told(cell: Cell | Estimate) -> str:
         size = f"<br><small class=dim>n = {cell.samples:,}</small>" if isinstance(cell, Estimate) else ""

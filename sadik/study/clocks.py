@@ -85,7 +85,11 @@ def _rewrite(seed: str, work: tuple[int, str, int]) -> tuple[int, int, float]:
         siblings += found
         false += found > 1
         missed = int(rng.integers(REPLICAS)) if rng.random() < MISSES else None
-        key.write(_draw_coordinator(servers, rng), now, [one for one in range(REPLICAS) if one != missed])
+        key.write(
+            _draw_coordinator(servers, rng),
+            now,
+            [replica for replica in range(REPLICAS) if replica != missed],
+        )
         size += key.metadata_bytes()
     return siblings, false, size / REPLICAS
 
@@ -127,7 +131,7 @@ class _ClockedKey:
         clock = self._context.increment(server, now)
         for node in nodes:
             self._replicas[node] = [
-                one.truncate(self._pairs_max) for one in _newest([*self._replicas[node], clock])
+                version.truncate(self._pairs_max) for version in _newest([*self._replicas[node], clock])
             ]
 
     def metadata_bytes(self) -> int:
@@ -157,7 +161,7 @@ class _DottedKey:
 def _newest(clocks: list[VectorClock]) -> list[VectorClock]:
     """The distinct clocks that no other clock in the list descends from."""
     distinct = list(dict.fromkeys(clocks))
-    return [one for one in distinct if not any(one < other for other in distinct)]
+    return [clock for clock in distinct if not any(clock < other for other in distinct)]
 
 
 def _siblings_with_clocks() -> list[int]:

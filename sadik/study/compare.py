@@ -41,7 +41,11 @@ def run(options: Options) -> Table:
     if "workload" not in given and all(len(values) == 1 for values in given.values()):
         raise InvalidRequest("name the values to compare, such as --vary r=1,2 --vary w=1,2")
     table = experiment_of(given, options.input).run(options)
-    logs = [one.removeprefix(MONITOR) for one in given.get("workload", ()) if str(one).startswith(MONITOR)]
+    logs = [
+        workload.removeprefix(MONITOR)
+        for workload in given.get("workload", ())
+        if str(workload).startswith(MONITOR)
+    ]
     skipped = [note for path in logs for note in read_monitor_log(path).notes]
     return replace(table, notes=[*table.notes, *skipped, *skipped_lines(options.input)])
 
@@ -65,7 +69,7 @@ def values_of(vary: Sequence[str] | Mapping[str, Sequence[Any]]) -> dict[str, li
                 "is given twice" if name in given else "is a Python object; write a study with an Experiment"
             ) + ", or use --vary fault=kill" * (name == "faults")
             raise InvalidRequest(f"--vary: {name} {why}")
-        given[name] = [_parse_value(name, one.strip()) for one in values.split(",")]
+        given[name] = [_parse_value(name, value.strip()) for value in values.split(",")]
     return given
 
 

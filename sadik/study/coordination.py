@@ -57,15 +57,21 @@ PUBLISHED: Final = Published(
 def run(options: Options) -> Table:
     seconds = options.trials_each(REQUESTS) / PER_S
     found = options.repeat(_load, [(way, seconds) for way in WAYS])
-    figures = [partial(latency_ms, side, chance) for side in ("reads", "writes") for chance in (None, 0.999)]
+    statistics = [
+        partial(latency_ms, side, chance) for side in ("reads", "writes") for chance in (None, 0.999)
+    ]
     rows = [
-        (way, *(one(loads) for one in figures), *(factor_of(one, loads, found[0]) for one in figures))
+        (
+            way,
+            *(statistic(loads) for statistic in statistics),
+            *(factor_of(one, loads, found[0]) for one in statistics),
+        )
         for way, loads in zip(WAYS, found, strict=True)
     ]
     columns = [f"{side}_{figure}" for side in ("read", "write") for figure in ("mean", "p999")]
     notes = failure_notes(load for loads in found for load in loads)
     return Table(
-        ("clients", *(f"{one}_ms" for one in columns), *(f"{one}_part" for one in columns)), rows, notes
+        ("clients", *(f"{column}_ms" for column in columns), *(f"{one}_part" for one in columns)), rows, notes
     )
 
 

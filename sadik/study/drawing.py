@@ -54,7 +54,7 @@ _UNITS: Final = {"_per_s": "1/s", "_ms": "ms", "_s": "s", "_bytes": "bytes"}
 
 
 def draw(plot: Plot, table: Table, published: Published | None) -> str:
-    """Draw a plot as an ``<svg>`` element. Published figures appear as black rings."""
+    """Draw a plot as an ``<svg>`` element. Published values appear as black rings."""
     _, tag, rest = figure_of(plot, table, published, 2, "svg").decode().partition("<svg")
     return tag + rest
 
@@ -71,18 +71,18 @@ def figure_of(
     with matplotlib.rc_context(_STYLE):
         figure = Figure(layout="constrained")
         axes = figure.subplots(down, across, squeeze=False).flatten().tolist()
-        for place, panel in enumerate(panels):
+        for index, panel in enumerate(panels):
             wanted = dict(zip([plot.panels], panel, strict=False))
             _draw_panel(
-                axes[place], plot, series, ours.select(**wanted), _published_rows(plot, published, wanted)
+                axes[index], plot, series, ours.select(**wanted), _published_rows(plot, published, wanted)
             )
-            axes[place].set_title(_series_label([plot.panels], panel) if panel else "")
+            axes[index].set_title(_series_label([plot.panels], panel) if panel else "")
         for spare in axes[len(panels) :]:
             spare.set_visible(False)
         legend = {
             label: handle
-            for one in axes
-            for handle, label in zip(*one.get_legend_handles_labels(), strict=True)
+            for panel_axes in axes
+            for handle, label in zip(*panel_axes.get_legend_handles_labels(), strict=True)
         }
         rows = 0
         if len(legend) > 1:
@@ -129,27 +129,33 @@ def _published_rows(plot: Plot, published: Published | None, panel: dict[str, Ce
 
 
 def _draw_panel(
-    axes: Axes, plot: Plot, series: Sequence[tuple[str, tuple[Cell, ...]]], ours: Table, theirs: Table | None
+    axes: Axes,
+    plot: Plot,
+    series: Sequence[tuple[str, tuple[Cell, ...]]],
+    measured: Table,
+    published: Table | None,
 ) -> None:
     ys = _y_columns(plot)
-    names = list(dict.fromkeys(ours.column(plot.x)))
+    names = list(dict.fromkeys(measured.column(plot.x)))
     is_text = any(isinstance(x, str) for x in names)
     for number, (y, values) in enumerate(series):
         chosen = dict(zip(plot.by, values, strict=True))
-        line = ours.select(**chosen)
+        line = measured.select(**chosen)
         label = ", ".join(filter(None, [_series_label(plot.by, values), title_of(y) if len(ys) > 1 else ""]))
         heights, errors = _values_and_errors(line, y, logarithmic="y" in plot.log)
         color = _COLORS[number % len(_COLORS)]
         if is_text:
             width = 0.8 / len(series)
-            places = [names.index(x) + (number + 0.5) * width - 0.4 for x in line.column(plot.x)]
+            positions = [names.index(x) + (number + 0.5) * width - 0.4 for x in line.column(plot.x)]
             hatch = _HATCHES[number % len(_HATCHES)]
-            axes.barh(places, heights, width, xerr=errors, label=label, color=color, hatch=hatch, capsize=1.5)
-            for place, height in zip(places, heights, strict=True):
+            axes.barh(
+                positions, heights, width, xerr=errors, label=label, color=color, hatch=hatch, capsize=1.5
+            )
+            for position, height in zip(positions, heights, strict=True):
                 if not height > 0 and not height < 0:
-                    # An empty place must say whether it is 0 or was not measured.
+                    # Label a missing bar, to distinguish 0 from a value that was not measured.
                     text = " 0" if height == 0 else " -"
-                    axes.text(0, place, text, transform=axes.get_yaxis_transform(), va="center", size=6)
+                    axes.text(0, position, text, transform=axes.get_yaxis_transform(), va="center", size=6)
             continue
         # Markers are hollow and differ in size, so lines that coincide all show.
         axes.errorbar(
@@ -166,13 +172,13 @@ def _draw_panel(
             elinewidth=0.6,
             capsize=1.5,
         )
-        if theirs is not None and y in theirs.columns and (known := theirs.select(**chosen)).rows:
+        if published is not None and y in published.columns and (known := published.select(**chosen)).rows:
             ring: dict[str, Any] = {"markerfacecolor": "none", "markeredgewidth": 0.5, "markersize": 9}
             axes.plot(known.column(plot.x), known.column(y), "ok", label="published", **ring)
     units = {title_of(y).partition(" (")[2] for y in ys}
     y_label = plot.y_label or (title_of(ys[0]) if len(ys) == 1 else ", ".join(sorted(units)).replace(")", ""))
     if is_text:
-        # Bars lie on their side, so long names have room in one column.
+        # Bars are horizontal, so that long labels fit into one column of a paper.
         axes.set_yticks(range(len(names)), [str(name) for name in names])
         axes.set_ylim(len(names) - 0.5, -0.5)
         axes.grid(visible=False, axis="y")
@@ -187,7 +193,7 @@ def _draw_panel(
         elif all(isinstance(x, int) for x in names):
             axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if "y" in plot.log:
-        _set_log_scale(axes, "x" if is_text else "y", [cell for y in ys for cell in ours.column(y)])
+        _set_log_scale(axes, "x" if is_text else "y", [cell for y in ys for cell in measured.column(y)])
 
 
 def _suit_as_ticks(cells: Sequence[Any]) -> bool:

@@ -1,7 +1,8 @@
-"""Finds the comparisons that would report "no difference" only because a value cannot act.
+"""Detects comparisons that would show no difference because the varied value has no effect.
 
-These rules apply to the fields that an experiment varies. A fixed value that cannot act does no harm, because
-the other comparisons stay valid. If in doubt, a rule accepts the value.
+``Experiment`` applies these rules to the fields that it varies. A fixed value without effect does no harm,
+because the other comparisons stay valid. A rule accepts a value unless it is certain that the value has no
+effect.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _SAFE_LINK_SHARE: Final = 0.1
 
 def why_not_comparable(setting: Setting, name: str) -> str:
     """The reason why a field's value gives the default's results, with a remedy; empty if it may not."""
-    is_calm, workload = _is_calm(setting), setting.workload
+    is_undisturbed, workload = _is_calm(setting), setting.workload
     match name:
         case "replica_selection":
             return _why_idle(setting, setting.policies().replica_selection, ReplicaSelection)
@@ -27,16 +28,21 @@ def why_not_comparable(setting: Setting, name: str) -> str:
             return _why_idle(setting, setting.policies().read_repair, ReadRepair)
         case "policy":
             return _why_idle(setting, setting.policy, Policy)
-        case "engine" if is_calm and isinstance(workload, str) and workload.lower() not in APPLICATIONS:
+        case "engine" if (
+            is_undisturbed and isinstance(workload, str) and workload.lower() not in APPLICATIONS
+        ):
             return (
                 "on the results, because engines take no simulated time; measure their speed on real nodes, "
                 "or set workload=counters or a fault to check their correctness"
             )
-        case "disk" if is_calm and setting.sync != "always" and setting.bucket != "exact":
+        case "disk" if is_undisturbed and setting.sync != "always" and setting.bucket != "exact":
             return f"with sync={setting.sync}, where no request waits for the disk; set sync=always"
         # The placement still chooses the coordinators of updates, and the nodes that routed clients ask.
         case "hash" | "placement" | "vnodes" if (
-            is_calm and setting.bucket == "plain" and setting.through != "layout" and len(str(workload)) == 1
+            is_undisturbed
+            and setting.bucket == "plain"
+            and setting.through != "layout"
+            and len(str(workload)) == 1
         ):
             return _why_replicas_are_equal(setting)
     return ""
@@ -80,7 +86,7 @@ def _why_idle(setting: Setting, policy: object, base: type) -> str:
 
 
 def _why_never_decided(setting: Setting, method: str) -> str:
-    is_calm, is_exact = _is_calm(setting), setting.bucket == "exact"
+    is_undisturbed, is_exact = _is_calm(setting), setting.bucket == "exact"
     match method:
         case "rank" | "select" | "repairs" if is_exact:
             return "with bucket=exact, whose leaders answer all reads; set bucket=plain"
@@ -88,10 +94,10 @@ def _why_never_decided(setting: Setting, method: str) -> str:
             return "with n=1, because no other replica needs repair; set n=3"
         case "resolves" if isinstance(setting.workload, str):
             return "because only client.read resolves siblings; call it in a workload that is a function"
-        # With several sites, a node that holds the key still hedges its reads of far replicas.
+        # With several sites, a node that holds the key still hedges its reads of remote replicas.
         case "hedge_ms" if is_exact or setting.site_count > 1:
             return ""
-        case "rank" | "hedge_ms" if is_calm and setting.bucket != "home":
+        case "rank" | "hedge_ms" if is_undisturbed and setting.bucket != "home":
             if setting.through == "layout" and setting.site_count == 1:
                 return "with through=layout, because no node forwards a read; set through=node"
             return _why_replicas_are_equal(setting)

@@ -34,7 +34,7 @@ BUCKETS: Final[Mapping[str, Mapping[str, int]]] = {
 }
 REQUESTS: Final = 4000
 PER_S: Final = 50
-"""The requests a second at each site."""
+"""The requests per second at each site."""
 _FIRST_S: Final = 5
 
 PLOTS: Final = (
@@ -109,7 +109,7 @@ def _measure(seed: str, item: tuple[RoundTrips, str, int]) -> _FaultMeasurement:
         bed.name_sites(case.names)
         await bed.set_properties(**BUCKETS[bucket])
         await bed.client().fill([b"key %d" % number for number in range(sites.KEYS)])
-        # The first replica of each partition has become its owner by then.
+        # Wait until the first replica of each partition has been elected its leader.
         await bed.sleep(_FIRST_S)
         seconds = requests / PER_S / count
         before = Load.sum(await everywhere(seconds))

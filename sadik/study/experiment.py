@@ -1,4 +1,8 @@
-"""Experiments: run each combination of some settings with the same seeds, and say how they differ."""
+"""Experiments, which run every combination of some settings on the same seeds and compare them.
+
+The ``compare`` study and users' own studies build an ``Experiment``. A ``Figure`` is a statistic: a function
+from the outcomes of one setting's repetitions to an ``Estimate``.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ Row = Sequence[Cell | Estimate]
 _TIME_STEPS: Final = 10
 """The number of intervals in the table ``over_time``."""
 _MARGIN: Final = 1.05
-"""Two figures count as equal if they differ by at most this factor."""
+"""Two statistics count as equal if they differ by at most this factor."""
 _RANKED_FIGURES: Final = ("read_mean_ms", "write_mean_ms", "stale", "failed", "sent_bytes", "lost", "doubled")
 
 PLOTS: Final = (
@@ -61,19 +65,21 @@ PLOTS: Final = (
 
 
 def _from_loads(estimate: Callable[[Sequence[Load]], Estimate], runs: Sequence[Outcome]) -> Estimate:
-    return estimate([one.load for one in runs])
+    return estimate([run.load for run in runs])
 
 
 def _mean_latency(runs: Sequence[Outcome]) -> Estimate:
-    return mean_of([one.load.reads.times_ms + one.load.writes.times_ms for one in runs])
+    return mean_of([run.load.reads.times_ms + run.load.writes.times_ms for run in runs])
 
 
 def _bytes_per_request(runs: Sequence[Outcome]) -> Estimate:
-    return ratio_of([one.sent_bytes for one in runs], request_counts([one.load for one in runs]))
+    return ratio_of([run.sent_bytes for run in runs], request_counts([one.load for one in runs]))
 
 
 def _mean_lag(name: str, runs: Sequence[Outcome]) -> Estimate:
-    return mean_of([[getattr(one, name) for one in run.load.reads.samples if one.behind] for run in runs])
+    return mean_of(
+        [[getattr(sample, name) for sample in run.load.reads.samples if sample.behind] for run in runs]
+    )
 
 
 FIGURES: Final[Mapping[str, Figure]] = {
@@ -92,24 +98,24 @@ FIGURES: Final[Mapping[str, Figure]] = {
 
 
 def _sibling_share(runs: Sequence[Outcome]) -> Estimate:
-    seen = [one.load.reads.siblings for one in runs]
-    several = [sum(reads for values, reads in one.items() if values > 1) for one in seen]
-    return share_of(several, [sum(one.values()) for one in seen])
+    seen = [run.load.reads.siblings for run in runs]
+    several = [sum(reads for values, reads in counts.items() if values > 1) for counts in seen]
+    return share_of(several, [sum(counts.values()) for counts in seen])
 
 
 def _audited_share(part: str, whole: str, runs: Sequence[Outcome]) -> Estimate:
-    return share_of(*([getattr(one.load, name, 0) for one in runs] for name in (part, whole)))
+    return share_of(*([getattr(run.load, name, 0) for run in runs] for name in (part, whole)))
 
 
 def _lost_writes(runs: Sequence[Outcome]) -> Estimate:
-    loads = [one.load for one in runs]
+    loads = [run.load for run in runs]
     return mean_of(
         [[load.lost] if isinstance(load, AuditedLoad) and load.acknowledged else [] for load in loads]
     )
 
 
 def _longest_ms(runs: Sequence[Outcome]) -> Estimate:
-    return mean_of([sorted(one.load.reads.times_ms + one.load.writes.times_ms)[-1:] for one in runs])
+    return mean_of([sorted(run.load.reads.times_ms + run.load.writes.times_ms)[-1:] for run in runs])
 
 
 ANOMALIES: Final[Mapping[str, Figure]] = {
@@ -118,7 +124,7 @@ ANOMALIES: Final[Mapping[str, Figure]] = {
     "lost_writes": _lost_writes,
     "doubled": partial(_audited_share, "doubled", "given"),
 }
-"""The further figures of an experiment with an application."""
+"""The additional statistics that are reported when the workload is an application."""
 _GROUP_FIGURES: Final = ("mean_ms", "read_mean_ms", "write_mean_ms", "stale", "failed")
 
 
@@ -146,7 +152,7 @@ class Experiment:
             name = " ".join(f"{field}={label}" for field, (label, _) in chosen.items()) or "as given"
             self.cells[name] = [label for label, _ in combination]
             self.settings[name] = replace(
-                base or Setting(), **{field: one[1] for field, one in chosen.items()}
+                base or Setting(), **{field: choice[1] for field, choice in chosen.items()}
             )
         compared = [name for name, values in zip(varied, choices, strict=True) if len(values) > 1]
         _check_effects(list(self.settings.values()), compared)
@@ -159,54 +165,60 @@ class Experiment:
         Args:
             figures: Further columns, each a function of the outcomes of a setting's repetitions.
         """
-        options, every = options or Options(), dict(FIGURES)
-        if any(one.planned_faults() for one in self.settings.values()):
-            every["longest_ms"] = _longest_ms
-        if any(str(one.workload).lower() in APPLICATIONS for one in self.settings.values()):
-            every |= ANOMALIES
-        every |= figures
+        options, statistics = options or Options(), dict(FIGURES)
+        if any(setting.planned_faults() for setting in self.settings.values()):
+            statistics["longest_ms"] = _longest_ms
+        if any(str(setting.workload).lower() in APPLICATIONS for setting in self.settings.values()):
+            statistics |= ANOMALIES
+        statistics |= figures
         settings = [
-            replace(one, seconds=max(0.001, one.seconds * options.effort)) for one in self.settings.values()
+            replace(setting, seconds=max(0.001, setting.seconds * options.effort))
+            for setting in self.settings.values()
         ]
-        outcomes = options.repeat(run_setting, [(one, options.file) for one in settings])
-        found = dict(zip(self.settings, outcomes, strict=True))
-        values = {name: {title: one(runs) for title, one in every.items()} for name, runs in found.items()}
+        outcomes = options.repeat(run_setting, [(setting, options.file) for setting in settings])
+        runs_by_setting = dict(zip(self.settings, outcomes, strict=True))
+        values = {
+            name: {title: statistic(runs) for title, statistic in statistics.items()}
+            for name, runs in runs_by_setting.items()
+        }
         has_intervals = options.repetitions > 1
         rows = []
-        for name, runs in found.items():
-            is_beaten = any(_beats(values[other], values[name], found[other], runs) for other in found)
+        for name, runs in runs_by_setting.items():
+            is_beaten = any(
+                _beats(values[other], values[name], runs_by_setting[other], runs) for other in runs_by_setting
+            )
             rows.append(
                 (name, *self.cells[name], *values[name].values(), not is_beaten if has_intervals else None)
             )
-        differences = _differences(found, every)
-        step_s = max(one.seconds for one in settings) / _TIME_STEPS
+        differences = _differences(runs_by_setting, statistics)
+        step_s = max(setting.seconds for setting in settings) / _TIME_STEPS
         parts = {
             "differences": differences,
-            "by_node": _grouped_table(found, "node", Answers.by_node),
-            "over_time": _grouped_table(found, "time_s", lambda answers: answers.over_time(step_s)),
+            "by_node": _grouped_table(runs_by_setting, "node", Answers.by_node),
+            "over_time": _grouped_table(runs_by_setting, "time_s", lambda answers: answers.over_time(step_s)),
         }
         standing = sum(map(bool, differences.column("stands_out")))
-        note = f"Each setting is compared with {next(iter(found))}, on the same seeds. " + (
+        note = f"Each setting is compared with {next(iter(runs_by_setting))}, on the same seeds. " + (
             f"Of {len(differences.rows)} differences, {standing} stand out. Chance alone lets 5 % stand out."
             if has_intervals
             else "One repetition cannot tell a difference from chance."
         )
-        columns = ("setting", *self.varied, *every, "unbeaten")
+        columns = ("setting", *self.varied, *statistics, "unbeaten")
         notes = [note] if differences.rows else []
-        for field in self._fields_with_identical_runs(found):
+        for field in self._fields_with_identical_runs(runs_by_setting):
             notes.append(f"{field} had no effect in these settings: all its values gave identical runs.")
-        if len({str(one.engine) for one in settings}) > 1:
+        if len({str(setting.engine) for setting in settings}) > 1:
             notes.append("Engines take no simulated time, so the latencies do not compare their speed.")
-        for name, runs in found.items():
-            notes += failure_notes((one.load for one in runs), f"({name})")
+        for name, runs in runs_by_setting.items():
+            notes += failure_notes((run.load for run in runs), f"({name})")
         return Table(columns, rows, notes, parts, shown=("differences",), varied=self.varied)
 
-    def _fields_with_identical_runs(self, found: Mapping[str, Sequence[Outcome]]) -> Iterator[str]:
+    def _fields_with_identical_runs(self, runs_by_setting: Mapping[str, Sequence[Outcome]]) -> Iterator[str]:
         """The compared fields whose values changed no outcome, in any combination of the other fields."""
-        for place, field in enumerate(self.varied):
+        for index, field in enumerate(self.varied):
             groups: dict[tuple[Cell, ...], list[Sequence[Outcome]]] = {}
             for name, cells in self.cells.items():
-                groups.setdefault((*cells[:place], *cells[place + 1 :]), []).append(found[name])
+                groups.setdefault((*cells[:index], *cells[index + 1 :]), []).append(runs_by_setting[name])
             if all(group.count(group[0]) == len(group) > 1 for group in groups.values()):
                 yield field
 
@@ -229,7 +241,7 @@ def _check_effects(settings: Sequence[Setting], compared: Sequence[str]) -> None
 
 def check_fields(names: Iterable[str]) -> None:
     """Raise ``InvalidRequest`` unless a setting has these fields."""
-    known = [one.name for one in fields(Setting)]
+    known = [field.name for field in fields(Setting)]
     for name in names:
         if name not in known:
             raise InvalidRequest(f"a setting has no field {name!r}; it has {', '.join(known)}")
@@ -239,7 +251,9 @@ def _labelled_values(field: str, values: Iterable[Any] | Mapping[str, Any]) -> l
     if isinstance(values, str) or not isinstance(values, Iterable):
         raise InvalidRequest(f"{field} takes a list of values, such as {field}=[{values!r}]")
     pairs: list[tuple[Cell, Any]] = []
-    for label, value in values.items() if isinstance(values, Mapping) else ((one, one) for one in values):
+    for label, value in (
+        values.items() if isinstance(values, Mapping) else ((value, value) for value in values)
+    ):
         if not (label is None or isinstance(label, str | int | float)):
             label = label_of(label)
         pairs.append((label, value))
@@ -269,24 +283,28 @@ def _beats(
     runs: Sequence[Outcome],
     base: Sequence[Outcome],
 ) -> bool:
-    """Whether a setting is worse in no figure, and better in one by more than chance and the margin."""
+    """Whether the setting with the estimates ``own`` dominates the one with ``other``.
+
+    It must be worse by more than ``_MARGIN`` in no ranked statistic, and better in at least one by a
+    difference that exceeds ``_MARGIN`` and is statistically significant.
+    """
     better = []
     for name in filter(own.__contains__, _RANKED_FIGURES):
-        mine, theirs = own[name].value, other[name].value
-        if mine is None or theirs is None:
+        own_value, other_value = own[name].value, other[name].value
+        if own_value is None or other_value is None:
             continue
-        if mine > _MARGIN * theirs:
+        if own_value > _MARGIN * other_value:
             return False
-        if _MARGIN * mine < theirs:
+        if _MARGIN * own_value < other_value:
             better.append(name)
     return any(_is_significant(difference_of({**FIGURES, **ANOMALIES}[name], runs, base)) for name in better)
 
 
-def _differences(found: Mapping[str, Sequence[Outcome]], figures: Mapping[str, Figure]) -> Table:
-    (_, base), *others = found.items()
+def _differences(runs_by_setting: Mapping[str, Sequence[Outcome]], statistics: Mapping[str, Figure]) -> Table:
+    (_, base), *others = runs_by_setting.items()
     rows: list[Row] = []
     for name, runs in others:
-        for title, figure in figures.items():
+        for title, figure in statistics.items():
             difference = difference_of(figure, runs, base)
             if difference.value is not None:
                 rows.append(
@@ -296,16 +314,18 @@ def _differences(found: Mapping[str, Sequence[Outcome]], figures: Mapping[str, F
 
 
 def _grouped_table(
-    found: Mapping[str, Sequence[Outcome]],
+    runs_by_setting: Mapping[str, Sequence[Outcome]],
     column: str,
     split: Callable[[Answers], Mapping[Any, Answers]],
 ) -> Table:
-    """A table with the figures of each group of requests that ``split`` makes."""
+    """A table with the statistics of each group of requests that ``split`` returns."""
     rows: list[Row] = []
-    for name, runs in found.items():
-        sides = [(split(one.load.reads), split(one.load.writes)) for one in runs]
+    for name, runs in runs_by_setting.items():
+        sides = [(split(run.load.reads), split(run.load.writes)) for run in runs]
         for part in sorted({part for pair in sides for side in pair for part in side}):
             loads = [Load(*(side.get(part, Answers()) for side in pair)) for pair in sides]
-            figures = {one: FIGURES[one]([Outcome(load, 0) for load in loads]) for one in _GROUP_FIGURES}
-            rows.append((name, part, *figures.values()))
+            estimates = {
+                title: FIGURES[title]([Outcome(load, 0) for load in loads]) for title in _GROUP_FIGURES
+            }
+            rows.append((name, part, *estimates.values()))
     return Table(("setting", column, *_GROUP_FIGURES), rows)

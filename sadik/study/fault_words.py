@@ -1,4 +1,9 @@
-"""Faults as words, such as ``kill:3`` or ``split:2@5-65``. Each strikes the last nodes or sites."""
+"""Parses and injects the faults of a setting, such as ``kill:3`` or ``split:2@5-65``.
+
+The syntax is ``KIND[:SIZE][@BEGIN[-END]]``, with times in seconds since the start of the load. A fault
+affects the last SIZE nodes, or the last SIZE sites for ``cut``. ``split`` is a network partition between
+these nodes and the rest.
+"""
 
 from __future__ import annotations
 
@@ -30,23 +35,23 @@ class PlannedFault(NamedTuple):
 
     @property
     def silenced(self) -> int:
-        """The number of nodes that serve no client meanwhile."""
+        """The number of nodes that serve no clients during the fault."""
         return 0 if self.kind in ("split", "cut") else self.size
 
     async def switch(self, bed: Testbed, nodes: Sequence[SimNode], *, ends: bool) -> None:
         """Begin or end the fault."""
-        struck = nodes[-self.size :]
+        affected = nodes[-self.size :]
         if self.kind == "cut":
             bed.cut(range(bed.sites - self.size, bed.sites), heal=ends)
         elif self.kind == "split":
-            others = [one for one in bed.nodes if one not in struck]
-            bed.cut_one_way(struck, others, heal=ends)
-            bed.cut_one_way(others, struck, heal=ends)
+            others = [node for node in bed.nodes if node not in affected]
+            bed.cut_one_way(affected, others, heal=ends)
+            bed.cut_one_way(others, affected, heal=ends)
         elif ends and self.kind != "freeze":
-            await bed.cluster.wait_until(lambda: not any(one.alive for one in struck), "nodes stop", 60)
-            await bed.together(*map(bed.start, struck))
+            await bed.cluster.wait_until(lambda: not any(node.alive for node in affected), "nodes stop", 60)
+            await bed.together(*map(bed.start, affected))
         else:
-            for node in struck:
+            for node in affected:
                 {"kill": node.kill, "stop": node.stop, "freeze": node.resume if ends else node.pause}[
                     self.kind
                 ]()
@@ -71,7 +76,7 @@ def faults_of(text: str, nodes: int, sites: int, seconds: float) -> list[Planned
                 "these are seconds times --effort"
             )
         faults.append(fault)
-    if any(one.end_s is None or one.end_s > later.begin_s for one, later in pairwise(faults)):
+    if any(earlier.end_s is None or earlier.end_s > later.begin_s for earlier, later in pairwise(faults)):
         raise InvalidRequest(f"each fault of {text} must end before the next one begins")
     return faults
 

@@ -1,4 +1,8 @@
-"""Converts a run file into the reads and writes (*accesses*) that consistency models judge."""
+"""Converts a run file into the reads and writes (*accesses*) that consistency models check.
+
+A run file is the history of requests and faults that the simulator records. ``formats.py`` calls this module,
+and ``verdicts.py`` checks the result.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,7 @@ class Accesses:
         is_timed: Times are milliseconds. Otherwise they only give the order.
         left_out: The number of keys that are no registers, such as keys that expire.
         run: The run file, if the history is one.
-        exact: The requests of an exact bucket, in the order of their starts.
+        exact: The requests to a strongly consistent bucket, sorted by start time.
         notes: A sentence for each other part of the file that is left out. Such a part changes no verdict.
     """
 
@@ -111,41 +115,48 @@ def read_run(text: str) -> History:
 
 
 def of_run(history: History) -> Accesses:
-    """Convert a run's history into accesses, exact requests, and the parts that cannot be judged.
+    """Convert a run's history into accesses, strongly consistent requests and uncheckable parts.
 
     Raises:
-        InvalidRequest: A request contradicts itself, or the model of exact buckets does not know it.
+        InvalidRequest: A request contradicts itself, or has a command that the model of strongly consistent
+            buckets does not know.
     """
     _check_requests(history)
-    until_ms = min((one.start_ms for one in history.flushes if one.outcome != "refused"), default=inf)
-    counting = [
-        one
-        for one in history.operations
-        if one.outcome == "done" or (one.writes and one.outcome == "unknown")
+    first_flush_ms = min(
+        (flush.start_ms for flush in history.flushes if flush.outcome != "refused"), default=inf
+    )
+    effective = [
+        operation
+        for operation in history.operations
+        if operation.outcome == "done" or (operation.writes and operation.outcome == "unknown")
     ]
-    asked = [one for one in counting if one.start_ms < until_ms]
+    before_flush = [operation for operation in effective if operation.start_ms < first_flush_ms]
     # An update builds on a value that the history may not show.
-    odd = {one.key for one in asked if one.builds or one.ttl_ms >= 0}
-    twice = {one.key for one in asked if one.writes and one.attempts > 1} - odd
+    non_registers = {operation.key for operation in before_flush if operation.builds or operation.ttl_ms >= 0}
+    retried = {
+        operation.key for operation in before_flush if operation.writes and operation.attempts > 1
+    } - non_registers
     missing: dict[str, list[tuple[bytes, bool]]] = defaultdict(list)
     accesses = []
-    for one in counting:
-        is_done = one.outcome == "done" and one.end_ms < until_ms
-        if one.key in odd or one.key in twice:
-            missing[_CAUSE_UPDATED if one.key in odd else _CAUSE_RETRIED].append((one.key, not one.writes))
-        elif one.start_ms >= until_ms or not (is_done or one.writes):
-            missing[_CAUSE_FLUSHED].append((one.key, not one.writes))
+    for operation in effective:
+        is_done = operation.outcome == "done" and operation.end_ms < first_flush_ms
+        if operation.key in non_registers or operation.key in retried:
+            missing[_CAUSE_UPDATED if operation.key in non_registers else _CAUSE_RETRIED].append(
+                (operation.key, not operation.writes)
+            )
+        elif operation.start_ms >= first_flush_ms or not (is_done or operation.writes):
+            missing[_CAUSE_FLUSHED].append((operation.key, not operation.writes))
         else:
             access = Access(
-                one.number,
-                history.setup.client_name(one.session),
-                one.key,
-                "write" if one.writes else "read",
-                one.start_ms,
-                one.end_ms if is_done else inf,
-                one.value if one.writes and not one.deletes else None,
-                () if one.writes else tuple(seen.value for seen in one.values),
-                one.node,
+                operation.number,
+                history.setup.client_name(operation.session),
+                operation.key,
+                "write" if operation.writes else "read",
+                operation.start_ms,
+                operation.end_ms if is_done else inf,
+                operation.value if operation.writes and not operation.deletes else None,
+                () if operation.writes else tuple(seen.value for seen in operation.values),
+                operation.node,
             )
             accesses.append(access)
     typed: list[TypedRequest | QueueRequest] = [*history.changes, *history.queued]
@@ -159,10 +170,10 @@ def of_run(history: History) -> Accesses:
     ):
         one_access.start, one_access.end = start, end
     exact = _exact_requests(history)
-    idle = len(history.operations) - len(counting) + len(history.exact) - len(exact)
+    idle = len(history.operations) - len(effective) + len(history.exact) - len(exact)
     return Accesses(
         accesses,
-        left_out=len(odd | twice),
+        left_out=len(non_registers | retried),
         run=history,
         exact=exact,
         gaps=[
@@ -180,60 +191,68 @@ def without_effect(count: int) -> list[str]:
 
 def _check_requests(history: History) -> None:
     requests: list[Operation | ExactRequest] = [*history.operations, *history.exact]
-    for one in requests:
-        name = f"{'operation' if isinstance(one, Operation) else 'exact request'} {one.number}"
-        if one.outcome == "done" and one.end_ms < one.start_ms:
+    for request in requests:
+        name = f"{'operation' if isinstance(request, Operation) else 'exact request'} {request.number}"
+        if request.outcome == "done" and request.end_ms < request.start_ms:
             raise InvalidRequest(f"{name} is done, and has no end_ms at or after its start_ms")
-        if isinstance(one, ExactRequest):
-            watch = [f"GET {one.watched[0]}"] if one.watched else []
-            for command in [*(one.commands or [""]), *watch]:
+        if isinstance(request, ExactRequest):
+            watch = [f"GET {request.watched[0]}"] if request.watched else []
+            for command in [*(request.commands or [""]), *watch]:
                 if not model.knows(command):
                     raise InvalidRequest(f"{name} has the command {command!r}, which the model does not know")
-        elif one.writes and one.value is None and not (one.deletes or one.builds or one.outcome == "refused"):
+        elif (
+            request.writes
+            and request.value is None
+            and not (request.deletes or request.builds or request.outcome == "refused")
+        ):
             raise InvalidRequest(f"{name} is a write without a value")
 
 
 def _exact_requests(history: History) -> list[ExactRequest]:
-    """The exact requests that count for linearizability, with times adjusted for its search."""
-    some = sorted((one for group in groups_of(history.exact) for one in group), key=lambda one: one.number)
+    """The strongly consistent requests to check, with times adjusted for the linearizability search."""
+    requests = sorted(
+        (request for group in groups_of(history.exact) for request in group), key=lambda one: one.number
+    )
     spans = _separate_equal_times(
-        [(one.start_ms, one.end_ms if one.outcome == "done" else inf) for one in some]
+        [(request.start_ms, request.end_ms if request.outcome == "done" else inf) for request in requests]
     )
     # For that search a request precedes only those that begin after its end.
     timed = [
-        replace(one, start_ms=start, end_ms=nextafter(end, -inf) if end < inf else one.end_ms)
-        for one, (start, end) in zip(some, spans, strict=True)
+        replace(request, start_ms=start, end_ms=nextafter(end, -inf) if end < inf else request.end_ms)
+        for request, (start, end) in zip(requests, spans, strict=True)
     ]
-    return sorted(timed, key=lambda one: one.start_ms)
+    return sorted(timed, key=lambda request: request.start_ms)
 
 
 def _separate_equal_times(spans: Sequence[tuple[float, float]]) -> list[tuple[float, float]]:
     """Separate equal times, so that a request without duration precedes the next one of its instant."""
     moved = list(spans)
     free = -inf
-    for place in sorted(range(len(spans)), key=lambda place: spans[place][0]):
-        start, end = spans[place]
+    for index in sorted(range(len(spans)), key=lambda place: spans[place][0]):
+        start, end = spans[index]
         is_instant, start = end <= nextafter(start, inf), max(start, free)
-        moved[place] = start, max(end, nextafter(start, inf))
+        moved[index] = start, max(end, nextafter(start, inf))
         if is_instant:
-            free = moved[place][1]
+            free = moved[index][1]
     return moved
 
 
 def by_key(accesses: Sequence[Access]) -> dict[bytes, list[Access]]:
     """Group accesses by key, and keep their order."""
-    found: dict[bytes, list[Access]] = {}
-    for one in accesses:
-        found.setdefault(one.key, []).append(one)
-    return found
+    groups: dict[bytes, list[Access]] = {}
+    for access in accesses:
+        groups.setdefault(access.key, []).append(access)
+    return groups
 
 
 def is_distinct(accesses: Sequence[Access]) -> bool:
-    """Whether each value of a key names one write, so that a read says which write it saw."""
-    values = [one.value if one.kind == "write" else None for one in accesses if one.kind != "read"]
+    """Whether all writes of a key have distinct values, so that each read identifies its write."""
+    values = [
+        access.value if access.kind == "write" else None for access in accesses if access.kind != "read"
+    ]
     return None not in values and len(set(values)) == len(values)
 
 
 def is_register(accesses: Sequence[Access]) -> bool:
     """Whether a key has only reads, writes and deletes."""
-    return all(one.kind in ("read", "write") for one in accesses)
+    return all(access.kind in ("read", "write") for access in accesses)

@@ -1,4 +1,7 @@
-"""Judges the requests of an exact bucket in a run file, with the simulator's own model and search."""
+"""Checks a run file's requests to a strongly consistent bucket for linearizability.
+
+It uses the simulator's own sequential model and search, and formats counter-examples.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,11 @@ from sadik.sim.history import History
 
 
 class RequestGroup(NamedTuple):
-    """Requests that share keys, and so must fit into one order.
+    """Requests that share keys, and therefore need one common linearization.
 
     Attributes:
-        is_linearizable: None if the search has given up.
-        stuck: The first request that the longest order leaves out.
+        is_linearizable: None if the search gave up.
+        stuck: The first request that is missing from the longest valid order found.
     """
 
     requests: Sequence[ExactRequest]
@@ -28,11 +31,11 @@ class RequestGroup(NamedTuple):
 
     @property
     def keys(self) -> int:
-        return len({key for one in self.requests for key in keys_of(one)})
+        return len({key for request in self.requests for key in keys_of(request)})
 
     @property
     def reads(self) -> int:
-        return sum(one.outcome == "done" and not all(_write_flags(one)) for one in self.requests)
+        return sum(request.outcome == "done" and not all(_write_flags(request)) for request in self.requests)
 
 
 def keys_of(request: ExactRequest) -> list[str]:
@@ -65,16 +68,16 @@ def example(group: RequestGroup) -> list[ExactRequest]:
     """
     stuck = group.stuck
     assert stuck is not None, "the group is broken"
-    begun = [one for one in group.requests if one.start_ms <= stuck.end_ms]
+    begun = [request for request in group.requests if request.start_ms <= stuck.end_ms]
     until = [
-        one if one.end_ms <= stuck.end_ms else replace(one, outcome="unknown", replies=None)
-        for one in begun
-        if one.end_ms <= stuck.end_ms or not is_read(one)
+        request if request.end_ms <= stuck.end_ms else replace(request, outcome="unknown", replies=None)
+        for request in begun
+        if request.end_ms <= stuck.end_ms or not is_read(request)
     ]
-    for some in ([one for one in until if one is stuck or not is_read(one)], until):
-        found = search(some, group.skew_ms)
+    for candidate in ([request for request in until if request is stuck or not is_read(request)], until):
+        found = search(candidate, group.skew_ms)
         if found.stuck is not None and found.is_sure:
-            return some
+            return candidate
     return list(group.requests)
 
 
@@ -85,8 +88,8 @@ def told(request: ExactRequest) -> str:
         answer = "OK" if request.outcome == "done" else request.outcome
     else:
         answer = "; ".join(
-            "nil" if one is None else one if isinstance(one, str) else json.dumps(one)
-            for one in request.replies
+            "nil" if reply is None else reply if isinstance(reply, str) else json.dumps(reply)
+            for reply in request.replies
         )
     watch = f"WATCH {request.watched[0]}; " if request.watched else ""
     return f"{watch}{'; '.join(request.commands)}: {answer}"
@@ -94,24 +97,28 @@ def told(request: ExactRequest) -> str:
 
 def story(requests: Sequence[ExactRequest]) -> list[str]:
     """Format requests as lines, like those of ``verdicts.story``."""
-    began = min(one.start_ms for one in requests)
+    began = min(request.start_ms for request in requests)
     lines = []
-    for one in requests:
-        end = f"{one.end_ms - began:.1f}" if one.outcome == "done" else "?"
-        lines.append(f"{one.start_ms - began:8.1f} to {end:<8} c{one.client}@{one.node}> {told(one)}")
+    for request in requests:
+        end = f"{request.end_ms - began:.1f}" if request.outcome == "done" else "?"
+        lines.append(
+            f"{request.start_ms - began:8.1f} to {end:<8} c{request.client}@{request.node}> {told(request)}"
+        )
     return lines
 
 
 def excerpt(run: History, requests: Sequence[ExactRequest]) -> History:
-    """The run file of a counter-example: its requests, and the faults meanwhile."""
-    outcomes = {one.number: one.outcome for one in requests}
-    start, end = requests[0].start_ms, max(max(one.start_ms, one.end_ms) for one in requests)
+    """Build the run file of a counter-example: its requests, and the faults that overlap them."""
+    outcomes = {request.number: request.outcome for request in requests}
+    start, end = requests[0].start_ms, max(max(request.start_ms, request.end_ms) for request in requests)
     return History(
         setup=run.setup,
         exact=[
-            one if one.outcome == outcomes[one.number] else replace(one, outcome="unknown", replies=None)
-            for one in run.exact
-            if one.number in outcomes
+            request
+            if request.outcome == outcomes[request.number]
+            else replace(request, outcome="unknown", replies=None)
+            for request in run.exact
+            if request.number in outcomes
         ],
-        faults=[one for one in run.faults if one.start_ms <= end and one.until_ms >= start],
+        faults=[fault for fault in run.faults if fault.start_ms <= end and fault.until_ms >= start],
     )

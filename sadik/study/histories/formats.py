@@ -51,20 +51,20 @@ def read_history(data: bytes) -> Accesses:
     """
     text = text_of(data).replace("\r\n", "\n")
     if re.match(r'\s*\[\s*"', text):
-        found = of_run(read_run(text))
-        found.notes += ["The last line is cut short, and is left out."] * is_cut_short(text)
+        history = of_run(read_run(text))
+        history.notes += ["The last line is cut short, and is left out."] * is_cut_short(text)
     elif re.match(r'[\s\[]*\{\s*"[^"\n]*"\s*:\s*["\d\[{n]', text):
         raise InvalidRequest("has JSON objects; the history of another store must be EDN, or Jepsen's log")
     elif re.match(r"(?:\s|;[^\n]*\n|[\[(]|#[\w./-]+)*+\{", text):
-        found = _pair_events(list(_edn_events(text)))
+        history = _pair_events(list(_edn_events(text)))
     else:
         events = list(_log_events(text))
-        found = _pair_events(events)
+        history = _pair_events(events)
         if others := sum(bool(line.strip()) for line in text.split("\n")) - len(events):
-            found.notes.append(f"Lines of the log that are no operations are left out: {others:,}.")
-    if not (found.accesses or found.exact or found.gaps):
+            history.notes.append(f"Lines of the log that are no operations are left out: {others:,}.")
+    if not (history.accesses or history.exact or history.gaps):
         raise InvalidRequest("has no reads or writes of a run file, of Jepsen or of Porcupine")
-    return found
+    return history
 
 
 def _parse_edn(text: str, line: int = 1) -> Iterator[tuple[int, Any]]:
@@ -138,14 +138,14 @@ def _pair_events(events: list[Event]) -> Accesses:
     for line, event in events:
         if event.get(":process") is None or _is_collection(event[":process"]):
             raise InvalidRequest(f"line {line} has a map without the number or name of a :process")
-    clients = [one for one in events if one[1][":process"] not in _NEMESIS]
+    clients = [event for event in events if event[1][":process"] not in _NEMESIS]
     times = _times(clients)
     waiting: dict[str, tuple[int, float, dict[str, Any]]] = {}
     latest: dict[str, float] = {}
     calls: list[_Invocation] = []
-    for place, (line, event) in enumerate(clients):
+    for index, (line, event) in enumerate(clients):
         client, outcome = event[":process"], event.get(":type")
-        at = times[place] if times else place
+        at = times[index] if times else index
         if outcome not in (":invoke", ":ok", ":fail", ":info"):
             raise InvalidRequest(f"line {line} has the :type {outcome}, not :invoke, :ok, :fail or :info")
         if (outcome == ":invoke") == (client in waiting):
@@ -166,13 +166,13 @@ def _pair_events(events: list[Event]) -> Accesses:
                 _Invocation(began, start, asked, *((at, event) if outcome == ":ok" else (inf, None)))
             )
     calls += [_Invocation(line, start, asked, inf, None) for line, start, asked in waiting.values()]
-    counting = [one for one in calls if one.kind != "read" or one.told is not None]
-    accesses = [_access(one) for one in counting]
+    counting = [call for call in calls if call.kind != "read" or call.told is not None]
+    accesses = [_access(call) for call in counting]
     _check_consistent_forms(counting, accesses)
     notes = without_effect(sum(event[":type"] == ":invoke" for _, event in clients) - len(counting))
     if len(events) > len(clients):
         notes.append(f"Lines of the nemesis are left out: {len(events) - len(clients):,}.")
-    return Accesses(sorted(accesses, key=lambda one: one.start), bool(times), notes=notes)
+    return Accesses(sorted(accesses, key=lambda access: access.start), bool(times), notes=notes)
 
 
 def _times(events: list[Event]) -> list[float]:
@@ -185,7 +185,7 @@ def _times(events: list[Event]) -> list[float]:
     given = [Decimal(event[":time"]) for _, event in events]
     order = sorted(range(len(given)), key=given.__getitem__)
     rising = accumulate(
-        (float((given[place] - given[order[0]]) / 1_000_000) for place in order),
+        (float((given[index] - given[order[0]]) / 1_000_000) for index in order),
         lambda before, at: max(at, nextafter(before, inf)),
     )
     return [at for _, at in sorted(zip(order, rising, strict=True))]
@@ -261,20 +261,20 @@ def _access(call: _Invocation) -> Access:
 
 def _check_consistent_forms(calls: list[_Invocation], accesses: list[Access]) -> None:
     """Refuse a history whose operations use keys or values in inconsistent forms."""
-    lines = {one.has_pair or ":key" in one.asked: one.line for one in reversed(calls)}
+    lines = {call.has_pair or ":key" in call.asked: call.line for call in reversed(calls)}
     if len(lines) > 1:
         raise InvalidRequest(f"line {lines[True]} names a key, and line {lines[False]} names none")
-    if not any(_is_collection(one.values[1]) for one in calls):
+    if not any(_is_collection(call.values[1]) for call in calls):
         for call in calls:
             if _is_collection(call.values[0]):
                 hint = "" if call.has_pair else "; a read of a key is invoked with [key nil]"
                 raise InvalidRequest(f"line {call.line} reads a collection, and no line writes one{hint}")
-    if any(one.value and one.value.startswith(b":") for one in accesses):
+    if any(access.value and access.value.startswith(b":") for access in accesses):
         return
-    for one in accesses:
-        if one.seen and one.seen[0].startswith(b":"):
-            word = one.seen[0].decode()
-            raise InvalidRequest(f"line {one.number} finds the keyword {word}; an absent key must be nil")
+    for access in accesses:
+        if access.seen and access.seen[0].startswith(b":"):
+            word = access.seen[0].decode()
+            raise InvalidRequest(f"line {access.number} finds the keyword {word}; an absent key must be nil")
 
 
 def _is_collection(form: Any) -> bool:
