@@ -1,15 +1,16 @@
-"""A hybrid logical clock, which makes the stamps of writes from a wall clock.
+"""A hybrid logical clock (HLC), which issues the timestamps of a node's writes.
 
-A stamp is one uint64: 48 bits of Unix milliseconds, and a logical counter of 16 bits (``sadik.ids``). Stamps
-follow the wall clock while it advances. If it stands still or goes back, the counter rises. A full counter
-carries into the milliseconds, so minting a stamp is an addition.
+A timestamp is one uint64: 48 bits of Unix milliseconds, and a logical counter of 16 bits (``sadik.ids``).
+Timestamps follow the wall clock while it advances. If it stalls or goes back, the counter rises. A full
+counter carries into the milliseconds, so issuing ("minting") a timestamp is an addition.
 
-The clock stays near the wall clock by one rule: a stamp further ahead of it than ``clock_offset_max_ms`` is
-neither taken over from elsewhere nor minted. So one node with a wrong clock cannot drag the others into the
-future.
+One rule keeps the clock near the wall clock: a timestamp that is more than ``clock_offset_max_ms`` ahead of
+it is neither accepted from another node nor minted. So one node with a wrong clock cannot drag the others
+into the future.
 
-Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 3. Different here: stamps are reserved by
-the batch, and there is no separate receive event, since a batch mints above what its version sets know.
+Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 3. Unlike there, timestamps are reserved
+per batch, and there is no separate receive event, because a batch mints above the timestamps in its version
+sets.
 
 This module is compiled (``clock.pxd``).
 """
@@ -35,23 +36,23 @@ _STAMP_MAX: Final = STAMP_MAX
 
 
 def _wall_ms(clock: Clock) -> int:
-    # A clock that reads before 1970 or after the year 10889 must not make stamps that do not fit.
+    # A clock that reads before 1970 or after the year 10889 must not produce timestamps that overflow.
     return max(0, min(clock.wall_ms(), _WALL_MS_MAX))
 
 
 def limit_at(now_ms: int, clock_offset_max_ms: int) -> int:
-    """The greatest stamp that may be minted, stored or merged at a time of the wall clock."""
+    """Return the greatest timestamp that may be minted, stored or merged at a wall-clock time."""
     last_ms = max(0, min(now_ms + clock_offset_max_ms, _WALL_MS_MAX))
     return last_ms << _LOGIC_BITS | _LOGIC_MAX
 
 
 class HybridClock:
-    """The one source of stamps of a node.
+    """A node's only source of timestamps.
 
     Args:
         clock: The wall clock.
         node: Id of this node, for error messages.
-        clock_offset_max_ms: How far a stamp may lie ahead of the wall clock.
+        clock_offset_max_ms: How far a timestamp may be ahead of the wall clock.
     """
 
     def __init__(self, clock: Clock, *, node: str, clock_offset_max_ms: int = CLOCK_OFFSET_MAX_MS) -> None:
@@ -79,14 +80,15 @@ class HybridClock:
 
     @property
     def last(self) -> Stamp:
-        """The greatest stamp reserved, minted or observed so far; 0 at first. Never falls."""
+        """The greatest timestamp reserved, minted or observed so far; 0 at first. It never decreases."""
         return self._last  # type: ignore[return-value]
 
     def begin(self, count: int) -> tuple[int, int, int]:
-        """Reserve stamps for a batch of ``count`` operations. The wall clock is read once.
+        """Reserve timestamps for a batch of ``count`` operations. The wall clock is read once.
 
         Returns:
-            The first stamp, the greatest stamp that may be minted now, and Unix milliseconds.
+            The first timestamp, the greatest timestamp that may be minted now, and the Unix time in
+            milliseconds.
         """
         if count < 1:
             raise ValueError(f"count must be at least 1, not {count}")
@@ -97,16 +99,16 @@ class HybridClock:
         return first, min(now + self._reach, _STAMP_MAX), wall_ms
 
     def reserve(self, count: int) -> Stamp:
-        """Reserve ``count`` >= 1 consecutive stamps, and return the first.
+        """Reserve ``count`` >= 1 consecutive timestamps, and return the first.
 
-        Reserving is not minting: after the wall clock went back, reserved stamps may lie beyond ``limit``,
-        and whoever mints from them checks that (``apply_batch`` does). So a batch of reads goes on while
-        writes are refused.
+        Reserving does not check the limit. After the wall clock went back, reserved timestamps may be beyond
+        ``limit``, and the code that uses them for a write must check that (``apply_batch`` does). So a batch
+        of reads still succeeds while writes are rejected.
         """
         return Stamp(self.begin(count)[0])
 
     def mint(self, above: int = 0) -> Stamp:
-        """Return a new stamp that is greater than ``above`` and than all earlier stamps.
+        """Return a new timestamp that is greater than ``above`` and than all earlier timestamps.
 
         Raises:
             ClockError: It would lie too far ahead of the wall clock; nothing has changed.
@@ -132,28 +134,29 @@ class HybridClock:
             self._last = stamp
 
     def advance(self, stamp: int) -> None:
-        """Advance the clock to a stamp that was minted for this node within an earlier ``limit``.
+        """Advance the clock to a timestamp that was minted for this node within an earlier ``limit``.
 
-        Unlike ``observe`` this never raises. The stamp is in use, even if the wall clock has gone back.
+        Unlike ``observe`` this never raises, because the timestamp is already in use, even if the wall clock
+        has gone back.
         """
         if stamp > self._last:
             self._last = stamp
 
     def look(self) -> tuple[int, int]:
-        """The greatest stamp that may be minted now, and the wall time in Unix milliseconds."""
+        """Return the greatest timestamp that may be minted now, and the Unix time in milliseconds."""
         wall_ms = _wall_ms(self._clock)
         return min((wall_ms << _LOGIC_BITS) + self._reach, _STAMP_MAX), wall_ms
 
     def limit(self) -> Stamp:
-        """The greatest stamp that may be minted, stored or merged now."""
+        """Return the greatest timestamp that may be minted, stored or merged now."""
         return Stamp(self.look()[0])
 
     def wall(self) -> Stamp:
-        """The wall time as a stamp, with a logical counter of 0."""
+        """Return the wall time as a timestamp, with a logical counter of 0."""
         return Stamp(_wall_ms(self._clock) << _LOGIC_BITS)
 
     def ahead_ms(self) -> int:
-        """The lead of the last stamp over the wall clock; 0 if it has none."""
+        """Return how far the last timestamp is ahead of the wall clock; 0 if it is not ahead."""
         return max(0, stamp_ms(self._last) - _wall_ms(self._clock))
 
     def _too_far(self, stamp: int, wall_ms: int) -> ClockError:

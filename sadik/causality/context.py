@@ -1,10 +1,11 @@
 """Causal contexts: opaque tokens that tell which writes a reader has seen.
 
-A client hands a context back with its next write, and that write replaces exactly what the read saw. The
-text is bound to the address and the cluster by a keyed hash, so a context that is damaged, or was taken
-from another key or cluster, is an error and not a silent loss. The hash is a guard against accidents: its
-key follows from the cluster's id, which is no secret, and whoever may write a key can at worst forge
-contexts for it.
+A context is an encoded vector clock (Dynamo 4.4). A client passes it back with its next write, and that write
+replaces exactly the siblings that the read saw. A keyed hash (the MAC) binds the context to its address, that
+is, its bucket and key, and to the cluster. So a context that is corrupt, or belongs to another key or
+cluster, causes an error and not a silent loss. The MAC only guards against accidents: its key is derived from
+the cluster's id, which is no secret, and a client that may write a key can at worst forge contexts for that
+key.
 
 The bytes, little-endian, before they become url-safe base64 without padding (pinned by test vectors)::
 
@@ -15,12 +16,12 @@ The bytes, little-endian, before they become url-safe base64 without padding (pi
     ...   entries: actor u64, stamp u64; as many as there is room for
     -8    first 8 bytes of BLAKE3, keyed, over the address digest and everything before
 
-Without entries and floor the context is the empty text, which covers nothing. The floor tells a reader that
-older values are gone from the whole cluster. A write covers only the entries, but its own stamp is above the
-floor at any coordinator.
+The *floor* is the bucket's flush timestamp. It tells a reader that older values are gone from the whole
+cluster. A write supersedes only what the entries cover, but its own timestamp is above the floor at any
+coordinator. Without entries and floor the context is the empty string, which covers nothing.
 
-A floor whose 16 bits of logic are all 1 is no flush, and hides nothing. It says that all replicas have had
-the events up to it, and may have forgotten them.
+A floor whose 16-bit logical counter is all ones is not a flush timestamp, and hides nothing. It says that all
+replicas have received the writes up to it, and may have purged their tombstones.
 
 This module is compiled (``context.pxd``).
 """
@@ -51,7 +52,7 @@ NUMBER_BYTES: Final = 8
 _NUMBER: Final = struct.Struct("<Q")
 ENTRY: Final = struct.Struct("<QQ")
 ENTRIES_MAX: Final = 64
-"""The most entries of a context. It equals ``versions.ENTRIES_MAX``, the limit for clients' writes."""
+"""The maximum number of entries. It equals ``versions.ENTRIES_MAX``, the limit for clients' writes."""
 
 BODY_BYTES_MAX: Final = HEADER_BYTES + 2 * NUMBER_BYTES + ENTRIES_MAX * ENTRY.size + MAC_BYTES
 TEXT_BYTES_MAX: Final = (BODY_BYTES_MAX * 4 + 2) // 3
@@ -64,7 +65,7 @@ TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
 
 def is_flush(floor: int) -> bool:
-    """Whether the floor of a context stands for a flush, and not for forgotten deletes."""
+    """Whether the floor of a context stands for a flush, and not for purged tombstones."""
     return bool((floor + 1) % (1 << STAMP_LOGIC_BITS))
 
 
@@ -89,7 +90,7 @@ class Form(NamedTuple):
 def encode_context(
     entries: versions.Entries, digest: bytes, key: bytes, *, hint: int | None = None, floor: int = 0
 ) -> bytes:
-    """A context as text, ``b""`` for no entries and no floor.
+    """Encode a context as text; ``b""`` if there are no entries and no floor.
 
     Only the ENTRIES_MAX newest entries are kept. A context that covers less may cause a sibling, but never
     loses a value. So no read fails because its context is too large.
@@ -99,7 +100,7 @@ def encode_context(
         digest: The digest of bucket and key, 16 bytes.
         key: From ``context_key``.
         hint: The replica that coordinated the read, 0 <= hint < 2**64.
-        floor: The bucket's truncation stamp, uint64.
+        floor: The bucket's flush timestamp, uint64.
     """
     if not (entries or floor):
         several(entries, "entries")

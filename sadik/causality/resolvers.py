@@ -1,4 +1,4 @@
-"""Resolvers make one value of the siblings of a key. A bucket names its resolver in a property.
+"""Conflict resolvers reduce a key's siblings to one value. A bucket property names the resolver.
 
 A resolver is a function in the entry points ``sadik.resolvers``. It gets two or more values, the newest
 first, and returns the value that readers see. The siblings stay stored until a write replaces them.

@@ -8,9 +8,9 @@
     >>> left.merge(right).increment("Sx")
     VectorClock({'Sx': 2, 'Sy': 1, 'Sz': 1})
 
-The class is the kernel's own, so that a merge costs no more than it must. Nodes merge and compare their
-clocks with the same native code. A clock alone cannot keep apart two clients that write through one node, so
-a node stores it in a ``VersionSet``.
+The class is the kernel's own, so a merge has no wrapper overhead. Nodes merge and compare their clocks with
+the same native code. A clock alone cannot distinguish two clients that write concurrently through one node,
+so a node stores it in a ``VersionSet``.
 
 ``help("sadik.kernels.reference.vclock")`` describes each method.
 """
@@ -37,5 +37,5 @@ __all__ = ["PAIRS_MAX", "Actor", "Order", "VectorClock", "clock_of_entries"]
 
 
 def clock_of_entries(entries: Iterable[tuple[int, int]]) -> VectorClock:
-    """The clock of a node's pairs of actor and stamp. A stamp is the counter, and gives the pair's time."""
+    """Build a vector clock from pairs of actor and timestamp. Timestamps serve as the counters."""
     return VectorClock.from_pairs([(actor, stamp, stamp_ms(stamp)) for actor, stamp in entries])

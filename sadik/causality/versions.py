@@ -10,8 +10,8 @@
     >>> [value.payload for value in after.values]
     [b'eggs', b'milk, bread']
 
-Both writes went through one server, and neither knew of the other; a vector clock of server ids loses one
-of them.
+A version set is a dotted version vector set. In the example, two concurrent writes went through one server,
+and both are kept as siblings. A plain vector clock of server ids would lose one of them.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class VersionSet:
 
     @property
     def entries(self) -> list[tuple[int, int]]:
-        """Pairs of an actor and the latest stamp seen of it, sorted by actor."""
+        """The version vector: each actor with the latest timestamp seen from it, sorted by actor."""
         return versions.context(self.encoded)
 
     @property
@@ -67,12 +67,12 @@ class VersionSet:
 
     @property
     def clock(self) -> VectorClock:
-        """The entries as a vector clock. The counter of an actor is the stamp of its latest known write."""
+        """The entries as a vector clock. An actor's counter is the timestamp of its latest known write."""
         return clock_of_entries(self.entries)
 
     @property
     def values(self) -> list[Value]:
-        """All values, tombstones and expired ones too, by (actor, stamp)."""
+        """All values, including tombstones and expired ones, sorted by actor and timestamp."""
         return versions.decode(self.encoded)[1]
 
     def event(
@@ -115,7 +115,7 @@ class VersionSet:
         return VersionSet(versions.prune(self.encoded, horizon))
 
     def siblings(self, now_ms: int, floor: int = 0) -> list[Value]:
-        """All live values, the newest first."""
+        """Return the live values above the flush timestamp ``floor``, the newest first."""
         return versions.siblings(self.encoded, floor, now_ms)
 
     def newest(self, now_ms: int, floor: int = 0) -> Value | None:

@@ -1,8 +1,8 @@
 """Merkle trees of partitions, and the descent that finds where two of them differ.
 
-``MerkleTree`` is the kernel's tree with Python lists in place of packed arrays. ``Descent`` is one side's
-half of an exchange as a plain value: it says what to ask the peer and takes the answers; whoever owns it does
-the sending.
+``MerkleTree`` is the kernel's tree with Python lists in place of packed arrays. ``Descent`` is one side of an
+anti-entropy exchange, without any I/O: it says what to ask the peer, and takes the answers. Its caller sends
+the messages.
 
     descent = Descent(ours)                      peer
     while descent.wanted:
@@ -10,8 +10,8 @@ the sending.
         descent.on_answer(hashes)             <-
     descent.leaves: what to compare key by key
 
-Trees may change while a descent runs: it then names a leaf too many or too few, which the comparison of keys
-and the next exchange put right. Source: Dynamo 4.7.
+Trees may change while a descent runs. It may then report a leaf too many or too few, which the comparison of
+keys and the next exchange correct. Source: Dynamo 4.7.
 """
 
 from __future__ import annotations
@@ -77,7 +77,9 @@ class MerkleTree(merkle.Tree):
 
 
 class Descent:
-    """Finds the leaves in which our tree and a peer's of the same shape differ, one level a round trip.
+    """Finds the leaves in which a local tree and a peer's differ, descending one level per round trip.
+
+    Both trees must have the same shape.
 
     Attributes:
         level: The level of ``wanted``.
@@ -104,7 +106,7 @@ class Descent:
         """Take the peer's ``children(level, wanted)`` and go one level down.
 
         Raises:
-            ValueError: An answer of the wrong length, or one that nobody asked for.
+            ValueError: The answer has the wrong length, or the descent is already over.
         """
         if not self.wanted:
             raise ValueError("the descent is over")

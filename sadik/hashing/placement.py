@@ -6,11 +6,12 @@ They are pure functions. A cluster with the placement ``tokens`` uses the second
    Ranges are uneven, and change whenever a node comes or goes.
 2. ``RandomTokens(vnodes, partitions=Q)``: the same tokens, but data is cut in Q equal partitions; a partition
    belongs to the first nodes clockwise from its end. Partitions stay, their nodes still change unevenly.
-3. ``EqualPartitions(Q)``: each node owns Q/S of Q equal partitions. A node that joins steals its share, one
-   that leaves spreads its own at random over the others. Most even, moves least, and a partition can be
-   shipped whole; but each change builds on the ring before it, so everybody must agree on their order.
+3. ``EqualPartitions(Q)``: each of S nodes owns Q/S of Q equal partitions. A node that joins steals its share,
+   and one that leaves spreads its own at random over the others. This is the most even, moves the least data,
+   and lets a partition be shipped whole. But each change builds on the previous ring, so all nodes must agree
+   on the order of the changes.
 
-Randomness comes from hashing a seed with names: every node computes the same ring, in whatever order it
+Randomness comes from hashing a seed with names, so every node computes the same ring, in whatever order it
 learned of the others.
 """
 
@@ -139,9 +140,9 @@ class RandomTokens:
         tokens = np.concatenate(drawn)
         owners = np.repeat(np.arange(len(nodes), dtype=np.uint32), [len(part) for part in drawn])
         by_name = sorted(range(len(nodes)), key=lambda index: nodes[index].name)
-        place_of = np.empty(len(nodes), dtype=np.uint32)
-        place_of[by_name] = np.arange(len(nodes), dtype=np.uint32)
-        order = np.lexsort((place_of[owners], tokens))
+        rank_by_name = np.empty(len(nodes), dtype=np.uint32)
+        rank_by_name[by_name] = np.arange(len(nodes), dtype=np.uint32)
+        order = np.lexsort((rank_by_name[owners], tokens))
         tokens, first = np.unique(tokens[order], return_index=True)
         return Placement(tokens, owners[order][first])
 
@@ -151,7 +152,7 @@ class EqualPartitions:
     """Strategy 3: every node owns its share of Q equal partitions, one more or less for rounding.
 
     A change moves only the partitions of leaving nodes, and those above a node's new share. The partitions
-    and their new owners are chosen at random, so the load of the move is spread over all nodes.
+    and their new owners are chosen at random, so the load of rebalancing is spread over all nodes.
 
     Attributes:
         partitions: Q, a power of two, not fewer than nodes.
@@ -191,7 +192,7 @@ class EqualPartitions:
                 shuffled = _shuffled(function, seed, b"give", [(name, item) for item in held[name]])
                 moving += [item for _, item in shuffled[:above]]
                 held[name] = [item for _, item in shuffled[above:]]
-            wanting += [(name, place) for place in range(-above)]
+            wanting += [(name, slot) for slot in range(-above)]
 
         wanting = _shuffled(function, seed, b"take", wanting)
         takers = zip(sorted(moving), wanting, strict=True)
@@ -212,11 +213,11 @@ class EqualPartitions:
         total = sum(node.weight for node in nodes)
         shares = {node.name: self.partitions * node.weight // total for node in nodes}
         remainder = {node.name: self.partitions * node.weight % total for node in nodes}
-        chance = [
+        candidates = [
             name for name, _ in _shuffled(function, seed, b"share", [(name, 0) for name in sorted(held)])
         ]
-        chance.sort(key=lambda name: (-remainder[name], -len(held[name])))
-        for name in chance[: self.partitions - sum(shares.values())]:
+        candidates.sort(key=lambda name: (-remainder[name], -len(held[name])))
+        for name in candidates[: self.partitions - sum(shares.values())]:
             shares[name] += 1
         return shares
 

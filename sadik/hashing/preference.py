@@ -65,7 +65,7 @@ def ranges_held(ring: Ring, name: str, n: int) -> list[TokenRange]:
     index = ring.index_of(name)
     ends = ring.ends
     held = (_lists(ring, ends, n) == index).any(axis=1)
-    return [joined for joined, holds in _arcs(ends, [bool(one) for one in held]) if holds]
+    return [joined for joined, holds in _arcs(ends, [bool(is_held) for is_held in held]) if holds]
 
 
 def moves(before: Ring, after: Ring, n: int) -> list[Move]:

@@ -1,11 +1,11 @@
-"""A ring of consistent hashing with named nodes. It gives the preference list of a key.
+"""A consistent hashing ring with named nodes, which gives the preference list of a key.
 
     ring = Ring.from_nodes(["amber", "birch", "cedar", "dogwood"], vnodes=256)
     ring.preference_list(b"key", 3)                      # ("birch", "cedar", "amber")
     ring.preference_list(b"key", 3, up={"amber", "birch", "dogwood"})   # ("birch", "amber", "dogwood")
     larger = ring.join(Node("elm", zone="north"))        # a new ring; this one never changes
 
-Programs of others and the studies use it, and the placement ``tokens`` makes a cluster's layout with it.
+Library users and the studies use it, and the placement ``tokens`` computes a cluster's layout with it.
 
 Batches go through ``kernel`` (``sadik.kernels.ring``), which knows nodes as indexes into ``nodes``.
 """

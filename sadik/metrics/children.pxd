@@ -15,5 +15,5 @@ cdef class HistogramChild:
     cdef Py_ssize_t _place
     cdef tuple _bounds
 
-    @cython.locals(bounds=tuple, place=Py_ssize_t)
+    @cython.locals(bounds=tuple, index=Py_ssize_t)
     cpdef observe(self, double value, long long count=*)

@@ -43,17 +43,17 @@ class HistogramChild:
         self._bounds = tuple([float(bound) for bound in bounds])
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
-        # The range of the latest value, where the search for the next one begins.
+        # The histogram bucket of the latest value, where the search for the next one begins.
         self._place = 0
 
     def observe(self, value: float, count: int = 1) -> None:
         """Count ``count`` observations of the same ``value``, such as the operations of one batch."""
-        bounds, place = self._bounds, self._place
+        bounds, index = self._bounds, self._place
         # Upper bounds are inclusive, as "le" says.
-        while place > 0 and not value > float(bounds[place - 1]):
-            place -= 1
-        while place < len(bounds) and value > float(bounds[place]):
-            place += 1
-        self._place = place
-        self.counts[place] += count
+        while index > 0 and not value > float(bounds[index - 1]):
+            index -= 1
+        while index < len(bounds) and value > float(bounds[index]):
+            index += 1
+        self._place = index
+        self.counts[index] += count
         self.sum += value * count

@@ -39,7 +39,9 @@ class _LabellingCollector(Collector):
         for family in self._registry.prometheus.collect():
             # Some collectors give the same object at every scrape.
             labelled = Metric(family.name, family.documentation, family.type, family.unit)
-            labelled.samples = [one._replace(labels={**one.labels, **self._labels}) for one in family.samples]
+            labelled.samples = [
+                sample._replace(labels={**sample.labels, **self._labels}) for sample in family.samples
+            ]
             yield labelled
 
 

@@ -1,9 +1,9 @@
 """Counters, gauges and histograms that cost an integer addition, not a lock or a dictionary look-up.
 
-An instrument is declared once, with its label names. Its children (one per combination of label values) are
-made at start and kept by whoever counts, so that the data path only adds to plain numbers: once per batch,
-with a count. Exporting happens at scrape time, in ``registry.py``. Not thread-safe: all counting is done on
-the event loop's thread.
+An instrument is declared once, with its label names. Its children, one per combination of label values, are
+created at startup and kept by the code that counts. So the data path only adds to plain numbers, once per
+batch and with a count. Exporting happens at scrape time, in ``registry.py``. This is not thread-safe: all
+counting is done on the event loop's thread.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """All instruments of one node, and their export to Prometheus at scrape time.
 
 There is no global registry: a process may hold many nodes (the simulator does), and each has its own.
-``prometheus_client`` gives the families, the text formats and the standard process figures; counting itself
-stays with ``instruments.py``.
+``prometheus_client`` provides the metric families, the text formats and the standard process metrics. The
+counting itself is done in ``instruments.py``.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class Registry(Collector):
     raises ``ValueError``.
 
     Args:
-        process: Also export the standard ``process_*`` and ``python_*`` figures (memory, processor time, open
-            files, collections).
+        process: Also export the standard ``process_*`` and ``python_*`` metrics (memory, CPU time, open
+            files, garbage collections).
     """
 
     def __init__(self, *, process: bool = True) -> None:
