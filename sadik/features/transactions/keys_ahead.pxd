@@ -12,7 +12,7 @@ cdef class KeysAhead:
     cdef Py_ssize_t _at, _taken
     cdef bytes _status, _data, _offsets
 
-    @cython.locals(at=Py_ssize_t)
+    @cython.locals(index=Py_ssize_t)
     cdef bint find(self, bytes key) except -1
     cdef bytes name(self)
     @cython.locals(digests=cython.p_char)

@@ -1,7 +1,7 @@
-"""The records of the keys that a transaction will open soon.
+"""Read-ahead of the keys that a transaction is about to open (``Transaction.read_ahead``).
 
-BLAKE3 hashes eight names at once, and the cache misses of a batch of reads overlap. So the keys of many
-commands are read together.
+Reading the keys of many commands together is faster, because BLAKE3 hashes eight names at once, and the CPU
+cache misses of a batch of reads overlap.
 
 This module is compiled (``keys_ahead.pxd``).
 """
@@ -17,7 +17,7 @@ from sadik.storage.engine import ERROR, Engine
 _BYTES_MAX: Final = 32 * 1024
 """Longer values gain nothing from a batch, and the transaction may end before it needs them."""
 _SKIPPED_MAX: Final = 16
-"""A search passes this many keys at most. Commands skip the keys that are open already."""
+"""``find`` skips at most this many keys. Keys that are already open are never looked up here."""
 _ERROR: Final = ERROR
 
 
@@ -32,16 +32,16 @@ class KeysAhead:
         self._keys, name = keys, bucket.name
         self._names = [digest.address_name(name, key) for key in self._keys]
         self.digests = digest.key_digests(self._names, bucket.rule, bucket.hasher)
-        found = engine.read_batch(len(keys), self.digests, _BYTES_MAX)
-        self._taken, self._status, self._data = found.taken, bytes(found.status), bytes(found.data)
-        self._offsets = bytes(found.offsets)
+        result = engine.read_batch(len(keys), self.digests, _BYTES_MAX)
+        self._taken, self._status, self._data = result.taken, bytes(result.status), bytes(result.data)
+        self._offsets = bytes(result.offsets)
         self._at = -1
 
     def find(self, key: bytes) -> bool:
-        """Move on to a key, if that very object is among the next ones. The other methods describe it."""
-        for at in range(self._at + 1, min(len(self._keys), self._at + _SKIPPED_MAX)):
-            if self._keys[at] is key:
-                self._at = at
+        """Advance to a key, if that same object is among the next ones. The other methods describe it."""
+        for index in range(self._at + 1, min(len(self._keys), self._at + _SKIPPED_MAX)):
+            if self._keys[index] is key:
+                self._at = index
                 return True
         return False
 
