@@ -1,7 +1,7 @@
-"""Compresses the frames of a turn with zstd, for a node behind a slow link.
+"""Compresses the frames of a turn with zstd, for a node in another site behind a slow link.
 
-Compressed or encrypted values do not shrink. After such a turn, compression is skipped for some turns, and
-their number doubles each time.
+``mailbox.py`` compresses, and ``link.py`` decompresses. Values that are already compressed or encrypted do
+not shrink. After such a turn, compression is skipped for a number of turns that doubles each time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _BACKOFF_TURNS_MAX: Final = 1024
 
 @cache
 def _zstandard() -> tuple[Any, Any, Any]:
-    """The library, a compressor and a decompressor. A node without far sites saves their memory."""
+    """Load zstd, a compressor and a decompressor lazily. A node without remote sites saves their memory."""
     import zstandard
 
     return zstandard, zstandard.ZstdCompressor(level=1), zstandard.ZstdDecompressor()
@@ -75,7 +75,7 @@ def unpacked(message: frames.Frame, bytes_max: int) -> list[frames.Frame]:
     except zstandard.ZstdError as error:
         raise ProtocolError(f"a compressed frame cannot be read: {error}") from None
     reader = frames.Reader(bytes_max)
-    found = reader.feed(data)
-    if reader.held_bytes or any(one.kind == Kind.COMPRESSED for one in found):
+    unpacked_frames = reader.feed(data)
+    if reader.held_bytes or any(frame.kind == Kind.COMPRESSED for frame in unpacked_frames):
         raise ProtocolError("a compressed frame does not hold whole frames")
-    return found
+    return unpacked_frames

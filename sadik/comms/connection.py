@@ -1,4 +1,4 @@
-"""The asyncio protocol that connects a link to its byte stream."""
+"""The asyncio protocol that connects a ``Link`` to its byte stream. It implements ``link.Wire``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from sadik.env.tls import TlsError, TlsStream
 HIGH_WATER_BYTES: Final = 256 * 1024
 """With more unsent bytes than this, every message is checked against the queue's limit."""
 PLAIN_TRANSPORTS: Final = {"uvloop.loop.TCPTransport", "uvloop.loop.UnixTransport"}
-"""These hand bytes to their sockets as they are. Other transports may encrypt or delay them."""
+"""These pass bytes to their sockets unchanged, so a link may write to the socket directly.
+
+Other transports may encrypt or delay the bytes.
+"""
 
 
 class PeerConnection(asyncio.BaseProtocol):
@@ -68,7 +71,7 @@ class PeerConnection(asyncio.BaseProtocol):
             self._link.stream.receive(data)
 
     def on_secured(self) -> None:
-        """The TLS handshake is done, and that of the link begins."""
+        """Note that the TLS handshake is done, and that the link's own handshake begins."""
         if self._link is not None:
             self._link.on_step()
 
@@ -92,10 +95,10 @@ class PeerConnection(asyncio.BaseProtocol):
             # If this node has dialled, the next attempt reports the TLS error.
             link.on_closed(reason, protocol=isinstance(error, TlsError) and not link.dialled_by_us)
 
-    # Calls of the link.
+    # The methods of ``Wire``, which the link calls.
 
     def write(self, data: bytes) -> None:
-        # The other side's reset may have come in this very turn; the link hears of it later.
+        # The peer's reset may have arrived in this same turn; the link is notified later.
         if not self._transport.is_closing():
             self._transport.write(data)
 

@@ -1,4 +1,4 @@
-"""The state of the attempts to dial an address, and the bookkeeping of refused peers."""
+"""Helpers of ``links.py``: the state of connection attempts, and the bookkeeping of refused peers."""
 
 from __future__ import annotations
 
@@ -63,11 +63,14 @@ class Dial:
     """An address that is dialled until its link is up, with the state of the backoff.
 
     Attributes:
-        node: The node that is wanted there; ``""`` for an introduction.
-        found: The node that was last found there.
-        due_ns: Earliest time of the next attempt.
-        failures: Attempts since the last success; the first of them ended at ``failing_ns``.
+        node: The node that is expected there; ``""`` for an *introduction*, a seed whose node is not known
+            yet.
+        found: The node that last answered there.
+        due_ns: The earliest time of the next attempt.
+        failures: The failed attempts since the last success. The first of them ended at ``failing_ns``.
+        attempts: The number of the current attempt, which identifies late results of earlier ones.
         pending: A connection is being opened, or is in its handshake as ``link``.
+        reason: The last failure that was logged.
     """
 
     address: Address

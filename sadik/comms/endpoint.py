@@ -1,6 +1,7 @@
-"""Typed calls between nodes: a kind of message with its request, its reply, its handler and its time limit.
+"""Typed RPC between nodes: a message kind with its request and reply types, handler and timeout.
 
-This node is asked like any other, so no user needs a second way for its own answer.
+It wraps the calls of ``peers.py``. A call to this node itself runs the handler directly, so callers need no
+special case for the local node.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ _Value = TypeVar("_Value")
 class Endpoint(Generic[Request, Reply]):
     """Makes and answers the calls of one kind.
 
-    A message of the type ``NoneType`` has no bytes, and one of the type ``bytes`` travels as it is.
+    A message of type ``NoneType`` has an empty payload, one of type ``bytes`` is sent as it is, and any other
+    is encoded as MessagePack.
 
     Args:
         handler: Takes the sender and the request. The caller gets its result, or its ``SadikError``.
-        timeout_ms: The limit of a call on fast links.
+        timeout_ms: The timeout of a call on fast links.
         round_trips: As in ``Peers.call``.
-        empty: The request that stands for a message without bytes.
+        empty: The request that an empty payload stands for.
     """
 
     def __init__(
@@ -55,10 +57,10 @@ class Endpoint(Generic[Request, Reply]):
     async def call(
         self, node: NodeId, request: Request, *, timeout_ms: int | None = None, lane: int = DATA
     ) -> Reply:
-        """The reply of a node. This node's own answer has no time limit.
+        """Call a node, and return its reply. A call to this node itself has no timeout.
 
         Args:
-            timeout_ms: The limit on fast links, if it is not the usual one.
+            timeout_ms: Overrides the endpoint's timeout on fast links.
         Raises:
             SadikError: As ``Peers.call``, or ``ProtocolError`` if the reply cannot be read.
         """
@@ -77,7 +79,7 @@ class Endpoint(Generic[Request, Reply]):
         return _value_of(answer if isinstance(answer, bytes) else await answer, self._reply)
 
     def begin(self, node: NodeId, request: Request, done: Callable[[Reply | Exception], None]) -> None:
-        """Ask another node, without a task. ``done`` gets the reply or the error, maybe at once."""
+        """Call another node without a task. ``done`` gets the reply or the error, possibly synchronously."""
 
         def on_answer(outcome: bytes | Exception) -> None:
             try:
@@ -118,14 +120,14 @@ class Endpoint(Generic[Request, Reply]):
         if not asyncio.iscoroutine(reply):
             return _bytes_of(reply)
         task = asyncio.ensure_future(_bytes_later(reply))
-        # A stop may cancel the task before it has awaited the handler.
+        # On shutdown the task may be cancelled before it has awaited the handler's coroutine.
         task.add_done_callback(lambda _: reply.close())
         return task
 
 
 def replies_in(outcomes: Mapping[NodeId, Reply | SadikError]) -> dict[NodeId, Reply]:
     """The replies, without the nodes that have failed."""
-    return {node: one for node, one in outcomes.items() if not isinstance(one, SadikError)}
+    return {node: outcome for node, outcome in outcomes.items() if not isinstance(outcome, SadikError)}
 
 
 def all_replies(

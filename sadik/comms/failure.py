@@ -1,4 +1,4 @@
-"""Errors on the wire: an error that one node answers with is raised at the node that asked."""
+"""The encoding of ERROR frames, by which ``peers.py`` re-raises a remote node's error at the caller."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ REASONS_MAX: Final = 16
 REASON_CHARACTERS_MAX: Final = 200
 
 _CLASSES: Final = {
-    item.__name__: item
-    for item in vars(errors).values()
-    if isinstance(item, type) and issubclass(item, SadikError)
+    error_class.__name__: error_class
+    for error_class in vars(errors).values()
+    if isinstance(error_class, type) and issubclass(error_class, SadikError)
 }
 _DECODER: Final = msgspec.msgpack.Decoder(ErrorMessage)
 
@@ -63,4 +63,6 @@ def _class_of(failure: ErrorMessage) -> type[SadikError]:
     """Find the error's class by its name. An unknown name gets the most general class with its code."""
     if (known := _CLASSES.get(failure.name)) is not None:
         return known
-    return next((item for item in _CLASSES.values() if item.code == failure.code), SadikError)
+    return next(
+        (error_class for error_class in _CLASSES.values() if error_class.code == failure.code), SadikError
+    )

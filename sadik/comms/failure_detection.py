@@ -1,7 +1,8 @@
-"""Decides which linked peers are suspected, by the timeout of ``silence.py`` or by a user's detector.
+"""Failure detection: decides which connected peers are suspected, for ``links.py``.
 
-A detector judges only peers that are already late with a reply, and any input clears the suspicion. Links
-time out regardless of it. It can therefore neither exclude a responsive peer nor keep a dead one.
+The decision uses the timeout of ``silence.py``, or a user's ``FailureDetector``. A detector judges only peers
+that are already late with a reply, and any input clears the suspicion. Links time out regardless of the
+detector. It can therefore neither exclude a responsive peer nor keep a dead one.
 """
 
 from __future__ import annotations
@@ -70,7 +71,8 @@ class PeerMonitor:
     def find_overdue(self, now_ns: int) -> list[NodeId]:
         """Probe the silent peers, and return the suspected ones.
 
-        Halfway, all other peers are probed. So they are silent, too, if this node is the one that is cut off.
+        When a suspicion level reaches 0.5, all other peers are probed too. If this node is the one that is
+        cut off, they then turn out to be silent as well.
         """
         overdue, levels = [], {}
         for node, link in self._links.items():

@@ -1,7 +1,8 @@
-"""Decides whether input waits until the event loop has read all other sockets.
+"""Adaptive batching of peer input: decides whether it waits until all other sockets are read.
 
-That wait joins the requests of several senders into one batch, but it costs a step of the loop. So input is
-served at once while the wait brings no second sender. Some input still waits, to notice a higher load.
+The wait joins the requests of several senders into one batch, but costs an event loop iteration. A wait is
+*fruitless* if it brings no second sender. While waits are fruitless, ``mailbox.py`` serves most input
+immediately. Some input still waits, so that a rising load is noticed.
 
 This module is compiled (``gathering.pxd``).
 """
@@ -11,15 +12,15 @@ from __future__ import annotations
 from typing import Final
 
 _VAIN_MIN: Final = 16
-"""So many waits in a row may be in vain under load, too."""
+"""This many fruitless waits in a row can also happen under load, so they change nothing."""
 _SKIPS_MAX: Final = 32
-"""The most inputs in a row that are served at once."""
+"""The most inputs in a row that are served immediately."""
 _STALL_NS: Final = 10_000_000
-"""After a longer gap the node may have stood still. It first reads all links for news of a takeover."""
+"""After a longer gap the node may have been paused, so it first reads all links to learn of a takeover."""
 
 
 class Gathering:
-    """After some waits in vain, each further one lets one more input skip the wait."""
+    """After ``_VAIN_MIN`` fruitless waits, each further one lets one more input skip the wait."""
 
     def __init__(self) -> None:
         self._vain = self._skips_left = self._input_ns = 0

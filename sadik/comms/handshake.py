@@ -63,7 +63,7 @@ class GreetedPeer(NamedTuple):
     """A peer whose HELLO has passed all checks.
 
     Attributes:
-        wanted: The node it means to reach, ``""`` for any.
+        wanted: The node that the peer wants to reach; ``""`` for any.
     """
 
     identity: Identity
@@ -74,7 +74,9 @@ class GreetedPeer(NamedTuple):
 def keys_of(secret: bytes | None, old_secret: bytes | None = None) -> Keys:
     """Derive a key of 32 bytes from each secret that is given."""
     return tuple(
-        bytes(blake3(one, derive_key_context=_KEY_CONTEXT).digest()) for one in (secret, old_secret) if one
+        bytes(blake3(given, derive_key_context=_KEY_CONTEXT).digest())
+        for given in (secret, old_secret)
+        if given
     )
 
 
@@ -140,7 +142,7 @@ class InboundHandshake:
         return GreetedPeer(identity, hello.lane, hello.wanted)
 
     def welcome(self) -> bytes:
-        """WELCOME as a frame, after a HELLO that is let in."""
+        """Return the WELCOME frame that answers an accepted HELLO."""
         me = self._identity
         proof = _proof(self._keys[:1], _DIALLED + self._hello_transcript + _identity_bytes(me))
         message = Welcome(me.cluster, me.cluster_id, me.node, me.actor, me.directory, proof, me.hash)

@@ -1,9 +1,9 @@
-"""Hedged reads: the time after which this node itself repeats a read that it has forwarded.
+"""Hedged reads: the delay after which this node itself repeats a read that it has forwarded.
 
-A coordinator asks all replicas at once, so a slow replica costs a read nothing. But a node without the key
-forwards the read to one coordinator, and that one may stand still. So the read is *hedged*: it is done a
-second time once it has taken longer than nearly all reads do (Dean, Barroso: The Tail at Scale, 2013). Writes
-are never hedged, because they might happen twice.
+A coordinator asks all replicas at once, so a slow replica costs a read nothing. But a node that is not a
+replica of the key forwards the read to a single coordinator, which may hang. So the read is *hedged*: it is
+issued a second time once it has taken longer than nearly all reads do (Dean, Barroso: The Tail at Scale,
+2013). Writes are never hedged, because they might be applied twice.
 
 This module is compiled (``hedge.pxd``).
 """
@@ -21,10 +21,10 @@ LEAST_NS: Final = 50_000_000
 
 
 class HedgeDelays:
-    """The time to wait for each node.
+    """The hedging delay for each node.
 
-    The time is the node's smoothed answer time plus four times the smoothed deviation, like the time-out of
-    TCP (RFC 6298). So a cluster that is slow everywhere waits longer for each node.
+    It is the node's smoothed response time plus four times the smoothed deviation, like TCP's retransmission
+    timeout (RFC 6298). So a cluster that is slow everywhere waits longer for each node.
     """
 
     def __init__(self) -> None:
@@ -36,8 +36,8 @@ class HedgeDelays:
             self._times[node] = took_ns, took_ns // 2
             return
         time_ns, deviation_ns = self._times[node]
-        off_ns = took_ns - time_ns
-        self._times[node] = time_ns + off_ns // 8, deviation_ns + (abs(off_ns) - deviation_ns) // 4
+        error_ns = took_ns - time_ns
+        self._times[node] = time_ns + error_ns // 8, deviation_ns + (abs(error_ns) - deviation_ns) // 4
 
     def patience_ns(self, node: NodeId) -> int:
         """Return the time after which reads that were forwarded to a node are hedged."""

@@ -1,7 +1,11 @@
-"""One connection between two nodes: its handshake, its heartbeats and its time-outs.
+"""One connection between two nodes: its handshake, its heartbeats and its timeouts.
 
-A link reads no socket: it gets bytes and the time, and writes to a ``Wire``. Its ``stream`` puts all but
-control messages directly into the node's inbox. ``links.py`` handles links that come up or break.
+A link does not read a socket: it is fed bytes and the time, and writes to a ``Wire``. Its ``stream`` puts all
+messages except control messages directly into the node's inbox. ``links.py`` owns the links, and reacts when
+one comes up or breaks.
+
+A PING may carry a *view*, the sender's routing state for takeovers (``node/takeover/messages.py``), which is
+opaque here. An idle bulk link *rests*: it exchanges no heartbeats, and relies on those of the data link.
 
 This module is compiled (``link.pxd``).
 """
@@ -26,7 +30,7 @@ UNCHECKED_BYTES: Final = 256 * 1024
 """
 
 _DIRECT_BYTES_MAX: Final = 64 * 1024
-"""Longer data goes to the wire at once, so that its unsent part is not copied."""
+"""Longer data bypasses the direct socket write, so that its unsent part is not copied."""
 HEARTBEATS_PER_PING: Final = 8
 """Even a busy link sends a PING after this many heartbeat intervals, to measure its round trip."""
 
@@ -41,7 +45,7 @@ class Wire(Protocol):
     """The sending side of a connection, as a link uses it."""
 
     def write(self, data: bytes) -> None:
-        """Take bytes in order; those that the network does not take yet are queued without limit."""
+        """Accept bytes in order. Those that the network cannot take yet are queued without limit."""
         ...
 
     def queued_bytes(self) -> int: ...
@@ -60,7 +64,7 @@ class Wire(Protocol):
 
 
 class LinkOwner(Protocol):
-    """Decides which peers are admitted, and hears when a link comes up or ends. ``Links`` implements it."""
+    """Decides which peers are admitted, and is notified of link events. ``Links`` implements it."""
 
     def on_greeted(self, greeted: GreetedPeer) -> Refuse | None: ...
 
@@ -92,9 +96,9 @@ class Link:
 
     Attributes:
         identity, lane: The peer and the lane, known after the handshake.
-        stream: Input of the connection; the event loop calls ``stream.receive``.
-        writer: Messages that this turn has for the other node. room: Bytes it may hold without a check of the
-            queue.
+        stream: The input of the connection; the event loop calls ``stream.receive``.
+        writer: The messages that this turn has for the peer.
+        room: How many bytes ``writer`` may hold before the length of the wire's queue must be checked.
         has_request: The peer will answer one of the messages in ``writer``.
         dialled_by_us: This node has opened the connection.
         up: The handshake is done, and the link is not broken.
@@ -102,7 +106,7 @@ class Link:
         resting: The link is an idle bulk link, which neither sends nor expects heartbeats.
         opened_ns: When the connection came up, or the last step of its handshake was done.
         up_ns: When the link came up.
-        silence: Tells whether the peer owes an answer, once the link is up.
+        silence: Tracks whether a reply from the peer is overdue, once the link is up.
     """
 
     def __init__(
@@ -119,8 +123,8 @@ class Link:
         self._clock = clock
         self._greeting = greeting
         self.dialled_by_us = isinstance(greeting, OutboundHandshake)
-        # The dialling side hears a challenge and an answer before it knows who speaks, the other side a
-        # HELLO.
+        # Before it knows its peer, the dialling side reads two frames (CHALLENGE and the answer), and the
+        # dialled side one (HELLO).
         greetings = 2 if self.dialled_by_us else 1
         self.stream = frames.Stream(
             payload_bytes_max, greetings, GREETING_BYTES_MAX, self._on_messages, self._on_error
@@ -142,7 +146,7 @@ class Link:
         self.up_ns = 0
         self.silence: Silence
         self._pings = 0
-        # The PING whose answer measures the round trip, and its time; 0 if no answer is awaited.
+        # The PING whose PONG measures the round trip, and when it was sent; the time is 0 if none is awaited.
         self._asked = self._asked_ns = 0
         self._pinged_ns = now_ns
         # Counters as of the last tick, and when each of them last grew: bytes received, frames sent, bytes
@@ -187,7 +191,7 @@ class Link:
         self.write(self._greeting.challenge())
 
     def on_step(self) -> None:
-        """Restart the handshake's time limit, so that the limit holds for one round trip."""
+        """Restart the handshake's timeout, so that it applies to each round trip separately."""
         self.opened_ns = self._clock.monotonic_ns()
 
     def set_congested(self, congested: bool) -> None:
@@ -242,7 +246,7 @@ class Link:
         return ""
 
     def keep_alive(self, now_ns: int, interval_ns: int) -> None:
-        """Send a sign of life if one is due, between two ticks. It is a PONG, because no answer is read."""
+        """Send a heartbeat between two ticks if one is due. It is a PONG, as no reply could be read."""
         if not (self.ended or self.resting) and now_ns - self._sent_ns >= interval_ns:
             self._send_heartbeats([frames.encode(Kind.PONG, 0, ())])
             self._frames_out, self._sent_ns = self.counters.frames_out, now_ns
@@ -259,9 +263,9 @@ class Link:
         return self._pings
 
     def discount_pause(self, now_ns: int, pause_ns: int) -> None:
-        """Extend every time-out by the time for which this process was paused.
+        """Extend every timeout by the time for which this process was paused.
 
-        A wait that began within the pause has not lasted for the whole of it.
+        No start time moves past now, because a wait that began during the pause has not lasted all of it.
         """
         self._heard_ns = min(now_ns, self._heard_ns + pause_ns)
         self.opened_ns = min(now_ns, self.opened_ns + pause_ns)
@@ -357,10 +361,12 @@ class Link:
     def _handle_control(self, arrived: list[Frame]) -> list[Frame]:
         """Handle PING, PONG and compressed frames, and return the other messages.
 
-        A view keeps its place: the messages before it are delivered first.
+        A view keeps its position in the stream: the messages before it are delivered first.
         """
         if any(message.kind == Kind.COMPRESSED for message in arrived):
-            arrived = [one for message in arrived for one in unpacked(message, self.stream.payload_bytes_max)]
+            arrived = [
+                frame for message in arrived for frame in unpacked(message, self.stream.payload_bytes_max)
+            ]
         pongs: list[bytes] = []
         others: list[Frame] = []
         for message in arrived:
@@ -377,7 +383,7 @@ class Link:
                 raise ProtocolError(f"a message of kind {message.kind} on a link that is up")
             else:
                 self._on_pong(message.request)
-        # A peer that asks and does not read the answers must not fill our memory with them.
+        # Send no PONGs while congested, or a peer that pings but does not read would fill this node's memory.
         if pongs and self.room and not self.ended:
             self._send_heartbeats(pongs)
         return others
@@ -409,7 +415,7 @@ class Link:
 
     def _measure_round_trip(self, now_ns: int) -> None:
         """Add a sample to the round trip, which is a moving average with the weight 1/8."""
-        # Never 0, which says that nothing was measured.
+        # A sample is never 0, because 0 means that nothing was measured.
         sample_ns, before_ns = max(now_ns - self._asked_ns, 1), self.counters.round_trip_ns
         self._asked_ns = 0
         self.silence.observe(sample_ns)

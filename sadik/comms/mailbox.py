@@ -1,4 +1,8 @@
-"""The messages of a turn of the event loop: they are handed out together, and their answers leave together.
+"""Per-turn batching of internode messages, between ``links.py`` and ``peers.py``.
+
+``Outbox`` coalesces a turn's outgoing messages into one frame per node and lane. ``MessageDelivery``
+dispatches a turn's incoming messages together, so that their replies also leave together. A *view* is the
+sender's routing state for takeovers, which a PING carries (``link.py``).
 
 This module is compiled (``mailbox.pxd``).
 """
@@ -26,9 +30,9 @@ BatchHandler = Callable[[list[tuple[NodeId, Frame]]], None]
 _DATA: Final = DATA
 _AHEAD_OF: Final = {Kind.READS | reply: Kind.SETS | reply for reply in (0, REPLY)}
 _GOSSIP: Final = frozenset((Kind.GOSSIP, Kind.GOSSIP | REPLY))
-"""These may overtake a view, because their news could also come by way of a third node."""
+"""These may overtake a view, because their content could also arrive via a third node."""
 _ANSWERED: Final = Kind.SETS, Kind.READS, Kind.FORWARD, Kind.FORWARD_QUORUMS, Kind.NEWS, Kind.CALLS
-"""The requests of the data path. A node that is well answers each at once."""
+"""The requests of the data path. A healthy node answers each immediately, so a delay raises suspicion."""
 _IS_ANSWERED: Final = tuple([kind in _ANSWERED for kind in range(256)])
 
 
@@ -36,13 +40,13 @@ class Outbox:
     """Gathers the messages of a turn, and sends one frame to each node and lane.
 
     Args:
-        up: By lane, the links that are up. Their owner keeps these tables current.
+        up: By lane, the links that are up. ``Links`` keeps these tables current.
 
     Attributes:
-        far: Nodes in other sites. Frames for them are compressed if the link is slow.
+        far: The nodes in other sites. Frames for them are compressed if the link is slow.
         outdated: The links that must carry a view before their next message, each with that view.
-        call_soon: Runs a step soon, never within the call. It must be set before a link is up.
-        inbox: Messages that wait to be handed out. It must be set before a link is up, too.
+        call_soon: Schedules a callback, and never runs it synchronously. It must be set before a link is up.
+        inbox: The messages that wait to be dispatched. It must also be set before a link is up.
     """
 
     def __init__(
@@ -93,11 +97,11 @@ class Outbox:
         return False
 
     def hold(self) -> None:
-        """Let messages wait until ``flush``, so that they leave together. Pairs may be nested."""
+        """Hold back messages until ``flush``, so that they leave together. The pairs may be nested."""
         self._holds += 1
 
     def flush(self) -> None:
-        """Send the messages that wait, unless an outer caller holds them, or the inbox is handed out next."""
+        """Send the queued messages, unless they are still held or postponed, or input is dispatched next."""
         self._holds -= 1
         if self._writing and not (self._holds or self._is_postponed or self.inbox.awake):
             self.write()
@@ -139,7 +143,7 @@ class Outbox:
         return link is not None and link.silence.is_silent(monotonic_ns(self.clock))
 
     def _room(self, link: Link) -> int:
-        """The bytes that a link's writer may hold, given the length of the link's queue."""
+        """Return how many bytes a link's writer may hold, given the length of the link's queue."""
         queued = link.wire.queued_bytes()
         # One message of any length passes an empty queue, however low the limit is set.
         if not queued and not link.writer.held_bytes:
@@ -148,19 +152,19 @@ class Outbox:
 
 
 class MessageDelivery:
-    """Hands out the messages that the links have brought in a turn.
+    """Dispatches the messages that the links have received in a turn.
 
-    Messages wait until the event loop has read all links, so that the requests of several nodes make one
-    batch. Requests that come one by one are handed out at once (``gathering.py``).
+    Messages wait until the event loop has read all links, so that the requests of several nodes form one
+    batch. Requests that arrive one at a time are dispatched immediately (``gathering.py``).
 
     Args:
-        call_soon: Runs a step in the next turn.
+        call_soon: Runs a callback in the next turn.
         take: Gets each message of a kind without a batch handler, with its node and lane.
 
     Attributes:
-        inbox: Messages that the links have brought since the last turn.
+        inbox: The messages that the links have received since the last turn.
         handlers: By kind, the function that gets all messages of that kind in one call.
-        before_next: Called once, before the next messages are handed out.
+        before_next: Called once, before the next messages other than gossip are dispatched.
     """
 
     def __init__(
@@ -176,7 +180,7 @@ class MessageDelivery:
         self._take = take
         self._call_soon = call_soon
         self._gathering = Gathering()
-        # Messages are being handed out at once, and these steps follow them.
+        # Whether messages are being dispatched immediately, and the callbacks to run after them.
         self._is_prompt = False
         self._steps: list[Callable[[], None]] = []
 
@@ -189,7 +193,7 @@ class MessageDelivery:
         try:
             self.deliver()
         except Exception:
-            # The event loop would close the link that has brought the input.
+            # If the error propagated, the event loop would close the link that delivered the input.
             log.exception("some messages were not served")
         finally:
             if self._steps:
@@ -210,7 +214,7 @@ class MessageDelivery:
         self.deliver()
 
     def after_messages(self, step: Callable[[], None]) -> None:
-        """Run a step after the present messages. Its own messages leave together with their answers."""
+        """Run a callback after the current messages. Its own messages leave together with their replies."""
         if self._is_prompt:
             self._steps.append(step)
         else:
@@ -218,13 +222,13 @@ class MessageDelivery:
             self._outbox.postpone(self._call_soon)
 
     def deliver(self) -> None:
-        """Hand out the messages in ascending order of their kinds. The answers leave together.
+        """Dispatch the messages in ascending order of their kinds. The replies leave together.
 
-        Only READS come before SETS, because a read must not see the later writes of its batch. Their replies
-        keep that order.
+        The exception is that READS come before SETS, because a read must not see the later writes of its
+        batch. Their replies keep that order.
         """
         batches, others = self.inbox.take()
-        if self.before_next is not None and (batches or {one[2].kind for one in others} - _GOSSIP):
+        if self.before_next is not None and (batches or {delivery[2].kind for delivery in others} - _GOSSIP):
             before, self.before_next = self.before_next, None
             before()
         for at in range(1, len(batches)):

@@ -1,9 +1,9 @@
-"""The whole protocol between nodes: every kind of message with its payload.
+"""The internode protocol: every kind of message, and the payloads of the handshake and of errors.
 
-A message is a kind, a request id and a payload; frames carry messages (``kernels.frames`` gives the bytes).
-Messages of the data path (SETS, READS, FORWARD and their replies) carry packed arrays, written and read by
-``kernels.packets``. All others are MessagePack of the structs here. A reply has the request id of what it
-answers and the kind with ``REPLY`` added.
+A message consists of a kind, a request id and a payload. Frames carry messages (``kernels.frames`` defines
+the bytes). The messages of the data path (SETS, READS, FORWARD and their replies) carry packed arrays, which
+``kernels.packets`` writes and reads. The others are MessagePack structs, defined here or in the module that
+the kind names. A reply has the request id of its request, and the request's kind plus ``REPLY``.
 
 Kinds and fields never change within one protocol version: new fields have defaults and come last.
 
@@ -28,9 +28,9 @@ PROTOCOL_VERSION: Final = 3
 """The version in every frame header. Nodes of different versions refuse each other, and log it."""
 
 DATA: Final = 0
-"""Lane of requests and their replies."""
+"""The lane (connection) for requests and their replies."""
 BULK: Final = 1
-"""Lane of repair and hand-over: it never delays a request."""
+"""The lane for repair and rebalancing, which is separate so that they never delay a request."""
 LANES: Final = (DATA, BULK)
 
 REPLY: Final = 0x80
@@ -50,13 +50,13 @@ class Kind(IntEnum):
     """All frames of a turn for a node in another site, compressed by zstd."""
 
     SETS = 16
-    """Version sets to merge into the receiver's own; the reply says how each was taken."""
+    """Version sets to merge into the receiver's own; the reply has a status for each."""
     READS = 17
     """Digests with the sender's fingerprints; the reply says "same" or gives the receiver's sets."""
     FORWARD = 18
     """Operations for a coordinator that is a primary of their keys; the reply has their answers."""
     HINTED = 19
-    """Version sets to keep for another node until it is back."""
+    """Version sets that a fallback keeps as hints for another node until it is back."""
 
     REPAIRS = 20
     """Version sets for repair. They are encoded like SETS, and the sender waits for the reply."""
@@ -73,10 +73,10 @@ class Kind(IntEnum):
     """Version sets that the sender relays for a coordinator. The reply goes to the coordinator."""
 
     EXACT = 24
-    """Any message between the replicas of an exact bucket (``features/consistent/messages.py``)."""
+    """Any message between replicas of a strongly consistent bucket (``features/consistent/messages.py``)."""
 
     FORWARD_QUORUMS = 25
-    """A FORWARD behind its request's quorums (``RequestOptions.packed``). The reply is that of FORWARD."""
+    """A FORWARD prefixed with its request's quorums (``RequestOptions.packed``). It gets FORWARD's reply."""
 
     # Kind 32 is retired, and must not be reused.
     WRITE = 33
@@ -85,9 +85,9 @@ class Kind(IntEnum):
     COUNT = 35
     EXPLAIN = 36
     TRUNCATE = 37
-    """FLUSHDB: a bucket's truncation stamp, applied before it is answered."""
+    """FLUSHDB: a bucket's flush timestamp, which the receiver applies before it replies."""
     MOVES = 38
-    """Asks a node how far its part of a move is, or limits it (``features/operations/rebalancing.py``)."""
+    """Asks for a node's rebalancing progress, or throttles it (``features/operations/rebalancing.py``)."""
 
     MEMBERS = 39
     """Compares two replicas' elements of a collection (``features/collections/reading.py``)."""
@@ -98,54 +98,55 @@ class Kind(IntEnum):
     """The sender's request rates and stored bytes, for quotas; no reply (``features/access/quotas.py``)."""
 
     STEP = 42
-    """Requests of the sender in the last ten seconds; without a reply (``api/overview/history.py``)."""
+    """The sender's request statistics of the last ten seconds; no reply (``api/overview/history.py``)."""
     HISTORY = 43
-    """Asks a node for the last hour of the cluster."""
+    """Asks a node for the cluster's statistics of the last hour."""
 
     CALLS = 44
-    """Calls of command handlers, for the coordinator of their keys (``CallsRequest``)."""
+    """Commands that are forwarded to the coordinator of their keys (``CallsRequest``)."""
 
     WATCH = 45
     """Clients of the sender wait for an element; without a reply (``features/collections/watches.py``)."""
     WAKE = 46
     """A collection that the receiver watches has elements; without a reply."""
     OWNER = 47
-    """A request for the owner of an exact partition (``features/consistent/records.py``)."""
+    """A request to a strongly consistent partition's leader (``features/consistent/records.py``)."""
 
     GOSSIP = 48
     JOIN = 49
-    """Asks a seed for the facts of its cluster. The sender has no identity record yet."""
+    """Asks a seed for its cluster's metadata. The sender has no identity record yet."""
     VOTE = 50
-    """Agreement to a commit of a layout."""
+    """A vote on the commit of a layout."""
     STOPPING = 55
     """The sender is about to close its links.
 
-    The reply says that no request of the receiver waits for it (``node/takeover/handing_over.py``).
+    The reply confirms that no request of the receiver waits for the sender
+    (``node/takeover/handing_over.py``).
     """
     PROCESS = 56
     """An operator's command for a process of the same node (``features/processes/local_processes.py``)."""
     STOP_CLAIM = 58
     """Asks whether the receiver is about to stop (``features/operations/stop_claims.py``)."""
     CLOCK = 59
-    """Asks for the receiver's latest stamp (``features/collections/clocks.py``)."""
+    """Asks for the receiver's latest timestamp (``features/collections/clocks.py``)."""
     PAUSE = 60
-    """Pauses the writes to a bucket, or tells its facts (``node/keyspace/pauses.py``)."""
+    """Pauses the writes to a bucket, or sends its metadata (``node/keyspace/pauses.py``)."""
     EVICT = 61
     """A step of the eviction of keys from a cache (``features/caches/messages.py``)."""
     CACHE = 62
-    """Uses of keys in caches, their floors, or the end of an eviction; without a reply."""
+    """Key accesses in cache buckets, their eviction cutoffs, or the end of an eviction; no reply."""
 
     CONFLICTS = 63
     """Asks which of some keys the receiver has used since a takeover (``node/takeover/conflicts.py``)."""
 
     EXCHANGE = 64
-    """Merkle comparison (``node/repair/exchange_messages.py``)."""
+    """Anti-entropy: a Merkle tree comparison (``node/repair/exchange_messages.py``)."""
     COPY = 65
     """Asks for all version sets of some partitions, page by page (``node/rebalancing/copy_messages.py``)."""
     PROOF = 66
-    """A step of the proof that deletes may be forgotten (``node/purging/messages.py``)."""
+    """A step of the proof that tombstones are safe to purge (``node/purging/messages.py``)."""
     CONVERT = 67
-    """A step of the copy of a bucket, or its records (``features/conversions/messages.py``)."""
+    """A step of a bucket conversion, or its records (``features/conversions/messages.py``)."""
     BACKUP = 68
     """A step of a backup or a restore that the sender relays (``features/backups/relay.py``)."""
     NEWER = 69
@@ -163,7 +164,7 @@ class Kind(IntEnum):
     """Commands of the sender's clients, for the receiver's monitors; without a reply."""
 
     FOLLOW = 84
-    """The buckets whose changes the sender wants to hear of (``features/events/notices.py``)."""
+    """The buckets whose changes the sender subscribes to (``features/events/notices.py``)."""
     CHANGED = 85
     """Changed keys of a bucket that the receiver follows; without a reply."""
     REDIRECT = 86
@@ -259,7 +260,7 @@ class Refuse(Packed, frozen=True):
 
 NOT_ADMITTED: Final = 0
 LINKED: Final = 1
-"""There is a link of this lane already, or one is being made the other way."""
+"""A link on this lane already exists, or is being set up in the opposite direction."""
 MYSELF: Final = 2
 """The dialling node has reached itself."""
 
@@ -268,8 +269,8 @@ class ErrorMessage(Packed, frozen=True):
     """ERROR: a ``SadikError``, to be raised again at the node that asked.
 
     Attributes:
-        code, name: The error's wire code and class. A class that the receiver does not know is known by its
-        code.
+        code, name: The error's wire code and class name. If the receiver does not know the class, it chooses
+            one by the code.
         required, received, reasons: The fields of ``QuorumMissed``.
     """
 

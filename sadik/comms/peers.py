@@ -1,9 +1,9 @@
-"""Requests, replies and events between nodes, on top of their links.
+"""The node's messaging interface: requests, replies and link events, on top of ``links.py``.
 
-On the data path one call of a handler gets all messages of one kind that a turn of the event loop has brought
-(``on_batch``). Any other request is a *call*, which has a time limit and a reply of its own. A call and its
-answer end by callbacks (``ask``, ``serve_later``), or as coroutines (``call``, ``serve``). A slow link adds
-its round trips to the limit (``time_limits.py``).
+On the data path, one invocation of a handler gets all messages of one kind that arrived in a turn of the
+event loop (``on_batch``). Any other request is a *call* (RPC), which has its own timeout and reply. Calls are
+made and served either with callbacks (``ask``, ``serve_later``) or as coroutines (``call``, ``serve``). A
+slow link adds its round trips to the timeout (``time_limits.py``).
 
 Nothing is retried. A call ends with the peer's reply, with the peer's error, or with ``Unavailable``, which
 says whether the request may have been carried out.
@@ -39,7 +39,7 @@ CallHandler = Callable[[NodeId, bytes], bytes | Awaitable[bytes]]
 LaterHandler = Callable[[NodeId, bytes, Answer], None]
 
 CALLS_MAX: Final = 1024
-"""The most calls that are answered at once, and the most that are waited for. Control requests are short."""
+"""The most incoming calls in progress, and the most outgoing ones. Control requests are short."""
 
 _FIRST_REQUEST_MAX: Final = 2**63
 """The bound of a run's first request id. It leaves half of the uint64 numbers for later ids."""
@@ -51,12 +51,15 @@ _BUG: Final = "the node failed to answer; its log says why"
 
 @dataclass(frozen=True, slots=True)
 class PeersStatistics:
-    """The counts of calls since the start of the process.
+    """Call counters since the start of the process.
 
     Attributes:
-        calls: Made here. failed: Those that ended with an error. waiting: Those without an end yet.
-        served: Calls of other nodes. serving: Those being answered. overloaded: Those refused for their
-            number.
+        calls: The calls that this node has made.
+        failed: Those that ended with an error.
+        waiting: Those that are still in flight.
+        served: The calls received from other nodes.
+        serving: Those that are being answered.
+        overloaded: Those that were rejected because too many were in progress, or the node was stopping.
         unasked: Replies that came too late for their call, and messages of kinds that have no handler.
     """
 
@@ -70,7 +73,7 @@ class PeersStatistics:
 
 
 class _PendingCall:
-    """A call that waits for its reply. ``due_s`` is the end of its time, by the event loop's clock."""
+    """A call that waits for its reply. ``due_s`` is its deadline, by the event loop's clock."""
 
     def __init__(
         self, node: NodeId, lane: int, kind: int, timeout_ms: int, due_s: float, done: Answer
@@ -84,22 +87,23 @@ class Peers:
     """Sends messages and calls to other nodes, and dispatches theirs. It runs on the event loop only.
 
     Args:
-        links: Get this object as their receiver.
-        calls_max: Calls served at once; as many may be waited for.
+        links: The links to use. This object becomes their receiver.
+        calls_max: The most incoming calls in progress, and the most outgoing ones.
     Attributes:
-        admission: Gives the reason why a node that shakes hands is not let in, or ``""``.
-        is_checked: Tells whether records may be copied to or from a linked node. Only gossip shows that
-            neither of the two runs on an old copy of its disk.
+        admission: Returns the reason to reject a node's handshake, or ``""``.
+        is_checked: Returns whether records may be copied to or from a connected node. That requires a gossip
+            exchange, which shows that neither node runs on an old copy of its disk.
         node: This node.
-        limits: Gives the time that slow links add to waits.
-        inbox: Messages that links have brought since the last turn. deliver: Hands them out at once.
-        after_messages: The method of ``MessageDelivery``.
+        limits: Computes the time that slow links add to timeouts.
+        inbox: The messages that the links have received since the last turn.
+        deliver: Dispatches those messages immediately.
+        after_messages: ``MessageDelivery.after_messages``.
     """
 
     def __init__(self, links: Links, *, calls_max: int = CALLS_MAX) -> None:
         self.admission: Callable[[Identity], str] = _admit_all
         self.is_checked: Callable[[NodeId], bool] = lambda node: True
-        # Each request for the running loop costs a system call.
+        # Keep the loop, because each ``get_running_loop`` costs a system call.
         self._loop = asyncio.get_running_loop()
         self._delivery = MessageDelivery(links.outbox, self._loop.call_soon, self._take)
         self.inbox, self.deliver = self._delivery.inbox, self._delivery.deliver
@@ -114,10 +118,10 @@ class Peers:
         self._served_kinds: dict[int, LaterHandler] = {}
         self._watchers: list[tuple[Callable[[Identity], None], Callable[[NodeId, str], None]]] = []
         self._waiting: dict[int, _PendingCall] = {}
-        # One timer serves all calls, because most of them end long before their time.
+        # One timer serves all calls, because most of them end long before their deadline.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
-        # The calls of other nodes without an answer, by their numbers, and the tasks of some of them.
+        # The unanswered incoming calls by their numbers, and the tasks of those with coroutine handlers.
         self._serving: dict[int, tuple[NodeId, int, int, int]] = {}
         self._tasks: set[asyncio.Future[bytes]] = set()
         self._stopped = False
@@ -129,12 +133,12 @@ class Peers:
         links.set_receiver(self)
 
     async def stop(self) -> None:
-        """Stop answering calls. Answers under way are cancelled, and own calls under way fail."""
+        """Stop serving calls. Incoming calls in progress are cancelled, and outgoing ones fail."""
         self._stopped = True
         self._set_timer(math.inf)
         for request in list(self._waiting):
             self._end(request, Unavailable("this node stops", maybe_applied=True))
-        # The callers learn of the stop from the end of their links.
+        # Remote callers get no reply: they learn of the shutdown when their links close.
         self._serving.clear()
         tasks = list(self._tasks)
         for task in tasks:
@@ -153,7 +157,7 @@ class Peers:
         return self._outbox.send(node, kind, request, parts, lane)
 
     def hold(self) -> None:
-        """Let messages wait until ``flush``, so that they leave together."""
+        """Hold back messages until ``flush``, so that they leave together."""
         self._outbox.hold()
 
     def flush(self) -> None:
@@ -216,13 +220,13 @@ class Peers:
         """Ask a node; returns the payload of its reply.
 
         Args:
-            timeout_ms: The limit on fast links.
-            round_trips: Those that the answer needs, with any that the node makes for it. With 0 the limit
-                stays as given, as the rest of a deadline must.
+            timeout_ms: The timeout on fast links.
+            round_trips: The round trips that the reply needs, including any that the other node makes for it.
+                With 0 the timeout is not extended, which is right for the remainder of a deadline.
         Raises:
-            Overloaded, Unavailable: Nothing was sent (``maybe_applied`` False), or the link was lost or the
-                time was up after sending (True).
-            SadikError: The node's answer instead of a reply, as the class it had there.
+            Overloaded, Unavailable: Nothing was sent (``maybe_applied`` is False), or the link broke or the
+                call timed out after sending (True).
+            SadikError: The other node's error, with the class that it had there.
         """
         ended: asyncio.Future[bytes] = self._loop.create_future()
         request = self.ask(node, kind, payload, timeout_ms, partial(settle, ended), lane, round_trips)
@@ -333,25 +337,25 @@ class Peers:
     # Events of links.
 
     def on_link_up(self, peer: Identity) -> None:
-        """The data lane to a node can be used."""
+        """Notify the watchers that the data lane to a node is up."""
         self.limits.refresh()
         for on_up, _ in self._watchers:
             on_up(peer)
 
     def on_link_down(self, peer: NodeId, reason: str) -> None:
-        """The data lane to a node is gone; messages sent before may or may not have arrived."""
+        """Fail the calls on a broken data lane. Earlier messages may or may not have arrived."""
         self._delivery.deliver()
         self._fail_calls(peer, DATA, reason)
         for _, on_down in self._watchers:
             on_down(peer, reason)
 
     def on_bulk_down(self, peer: NodeId, reason: str) -> None:
-        """The bulk lane to a node is gone; the data lane may be up."""
+        """Fail the calls on a broken bulk lane. The data lane may still be up."""
         self._delivery.deliver()
         self._fail_calls(peer, BULK, reason)
 
     def admit(self, peer: Identity) -> str:
-        """Return why a node of this cluster is not let in, or ``""``."""
+        """Return the reason to reject a node of this cluster, or ``""``."""
         return self.admission(peer)
 
     # Delivery.
@@ -433,5 +437,5 @@ class Peers:
 
 
 def _admit_all(identity: Identity) -> str:
-    """Let every node in, until membership decides."""
+    """Admit every node. This is the default until the membership sets ``admission``."""
     return ""

@@ -1,8 +1,8 @@
-"""Standing requests: a state of this node that each linked node must know, such as its subscriptions.
+"""Standing requests: state of this node that every connected node must know, such as subscriptions.
 
-A node forgets such a request with its link. So each new link gets the request, and so does each link after a
-change. A call that has failed is repeated. A node of an earlier version refuses the kind of the request, and
-is asked again only on its next link.
+A peer forgets such a request when its link breaks. So the request is sent on each new link, and on every link
+after a change. A failed call is retried. A node of an earlier version rejects the request's kind, and is
+asked again only on its next link.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ class _LinkState:
     """The calls on one link.
 
     Attributes:
-        sent: The latest request, or the one that a new link stands for.
-        retry: Is set while the latest call has failed.
+        sent: The latest request that was sent, or the one that a peer assumes on a new link.
+        is_refused: The peer has rejected the request as invalid, so this link gets no more calls.
+        retry: The retry timer, which is set while the latest call has failed.
     """
 
     sent: object
@@ -39,12 +40,12 @@ class _LinkState:
 
 
 class StandingRequest(Generic[Request, Reply]):
-    """Keeps each linked node told of the present request. A link has one call under way at most.
+    """Keeps every connected node informed of the current request, with at most one call per link in flight.
 
-    Make it before there are any links, and after the watchers that must know of a link first.
+    Create it before there are any links, and after the watchers that must learn of a link first.
 
     Args:
-        request_for: Gives the present request for a node; None if the node needs no call.
+        request_for: Returns the current request for a node; None if the node needs no call.
         on_answer: Gets the node, the request, and the reply or the error of each call whose link is up.
         at_first: The request that a node assumes on a new link.
     """
@@ -72,17 +73,17 @@ class StandingRequest(Generic[Request, Reply]):
 
     @property
     def is_told(self) -> bool:
-        """Whether no call is under way, or waits for its repetition."""
+        """Whether no call is in flight or waiting to be retried."""
         return not any(link.is_calling or link.retry for link in self._links.values())
 
     async def until_told(self) -> None:
-        """Return once all nodes are told, or the time of one call is over."""
+        """Wait until all nodes have the request, or for at most the timeout of one call."""
         if not self.is_told:
-            self._waiters.append(told := asyncio.Event())
+            self._waiters.append(delivered := asyncio.Event())
             try:
-                await woken(told, (self._endpoint.timeout_ms + self._peers.limits.extra_ms()) / 1000)
+                await woken(delivered, (self._endpoint.timeout_ms + self._peers.limits.extra_ms()) / 1000)
             finally:
-                self._waiters.remove(told)
+                self._waiters.remove(delivered)
 
     def refresh(self) -> None:
         """Send the request to the nodes for which it has changed."""
@@ -90,7 +91,7 @@ class StandingRequest(Generic[Request, Reply]):
             self._send(node)
 
     def reset(self, node: NodeId) -> None:
-        """Note that a node forgets the request. The next ``refresh`` may send it again."""
+        """Note that a node has dropped the request. The next ``refresh`` may send it again."""
         if node in self._links:
             self._drop(node)
             self._links[node] = _LinkState(self._at_first)

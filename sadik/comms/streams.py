@@ -1,7 +1,7 @@
-"""Links over the streams of transports: listener, dialling, TLS, and the timer of ticks.
+"""``Links`` over real byte streams: the listener, dialling, TLS, and the timer that drives the ticks.
 
-The scheme of each address chooses its transport, so the nodes of a cluster may listen on different ones.
-``links.py`` has all decisions about links.
+The scheme of each address selects its transport, so the nodes of a cluster may listen on different ones. All
+decisions about links are in ``links.py``.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class StreamLinks(Links):
         for task in list(self._opening):
             task.cancel()
         await asyncio.gather(*self._opening, return_exceptions=True)
-        # The timer goes on: it aborts links that do not end.
+        # Keep the timer running, because it aborts links that do not close.
         self._closed = asyncio.get_running_loop().create_future()
         self._check_closed()
         await self._closed

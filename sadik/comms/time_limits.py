@@ -1,7 +1,7 @@
-"""The time that slow links add to every wait for another node.
+"""Latency-aware timeouts: the time that slow links add to every wait for another node.
 
-Each wait has a fixed limit, which is enough on fast links, and a number of round trips that it needs. The
-links measure their round trips. So a distant node gets more time, and a near one that hangs does not.
+Each wait has a fixed timeout, which is enough on fast links, and a number of round trips that it needs. The
+links measure their round trips. So a distant node gets more time, and a nearby one that hangs does not.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from sadik.comms.link import Link
 from sadik.ids import NodeId
 
 FAST_MS: Final = 25
-"""Every fixed limit has room for round trips of this length."""
+"""Every fixed timeout already allows for round trips of this length."""
 MARGIN: Final = 2
-"""Each round trip counts this many times, because the measured one is an average, and follows with a lag."""
+"""Each round trip counts this many times, because the measured value is an average, and lags behind."""
 REQUEST_ROUND_TRIPS: Final = 4
-"""A client's request is forwarded, asks the replicas, may have to fetch their elements, and tells them."""
+"""The round trips of a client's request: forward it, read the replicas, fetch elements, and replicate."""
 
 _NS_PER_MS: Final = 1_000_000
 
 
 def extra_ms_for(round_trip_ms: int, round_trips: int) -> int:
-    """The time that some round trips of a given length add to a fixed limit."""
+    """Return the time that some round trips of a given length add to a fixed timeout."""
     return round_trips * MARGIN * max(0, round_trip_ms - FAST_MS)
 
 
 class TimeLimits:
-    """Gives the time to add to a fixed limit.
+    """Computes the time to add to a fixed timeout.
 
     Args:
-        links: The data links that are up. Their owner keeps the table current.
+        links: The data links that are up. ``Links`` keeps the table current.
 
     Attributes:
-        request_extra_ms: The time to add to the limit of a client's request.
+        request_extra_ms: The time to add to the timeout of a client's request.
     """
 
     def __init__(self, links: Mapping[NodeId, Link]) -> None:

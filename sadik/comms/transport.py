@@ -1,4 +1,7 @@
-"""Values that links and their users share: messages, identities of nodes, statistics."""
+"""Value types that links and their users share: messages, node identities and statistics.
+
+The plug-in interface for byte streams is in ``transports.py``.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,11 @@ class Identity(NamedTuple):
     """A node as it introduces itself in a handshake.
 
     Attributes:
-        cluster: The cluster's name. cluster_id: Its id, 32 hex digits; empty for a node that has not joined
-            yet.
-        actor: The id of this run of the node. directory: The random uint64 id of its data directory.
-        hash: The name of its cluster's hash. It does not count for a node that has not joined yet.
+        cluster: The cluster's name.
+        cluster_id: The cluster's id, 32 hex digits; empty for a node that has not joined yet.
+        actor: The id of this run of the node, which changes with each restart.
+        directory: The random uint64 id of its data directory.
+        hash: The name of its cluster's hash function. It is ignored for a node that has not joined yet.
     """
 
     cluster: str
@@ -57,9 +61,12 @@ class PortStatistics:
     """Connections to the listener since the start of the process.
 
     Attributes:
-        accepted: All of them. welcomed: Those that became links.
-        refused: Handshakes that ended with REFUSE. broken: Connections of any kind that broke the protocol.
-        timed_out: Handshakes that took too long. displaced: Handshakes that were closed for newer ones.
+        accepted: All accepted connections.
+        welcomed: Those that became links.
+        refused: Handshakes that ended with REFUSE.
+        broken: Connections of any kind that violated the protocol.
+        timed_out: Handshakes that took too long.
+        displaced: Handshakes that were closed to make way for newer ones.
     """
 
     accepted: int = 0

@@ -1,7 +1,7 @@
-"""The interface of transports between nodes. They are parts of the group ``sadik.transports``.
+"""The plug-in interface for internode transports (entry point group ``sadik.transports``).
 
-A transport only opens streams of bytes. Sadik runs TLS, the proof of the secret, frames and heartbeats on top
-of each stream. So no transport can leave out one of them.
+A transport only opens byte streams. Sadik runs TLS, authentication, framing and heartbeats on top of each
+stream (``streams.py``), so no transport can omit any of them.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ def transport_named(name: str, transports: PartGroup = TRANSPORTS) -> type[Trans
     Raises:
         InvalidRequest: There is none of this name, or its entry point names something else.
     """
-    found = transports.load(name)
-    if not (isinstance(found, type) and issubclass(found, Transport)) or inspect.isabstract(found):
+    loaded = transports.load(name)
+    if not (isinstance(loaded, type) and issubclass(loaded, Transport)) or inspect.isabstract(loaded):
         raise InvalidRequest(
             f"the transport {name!r} must be a subclass of sadik.comms.transports.Transport with the methods "
             "listen and connect"
         )
-    return found
+    return loaded
 
 
 def transport_for(address: Address, transports: PartGroup = TRANSPORTS) -> type[Transport]:
@@ -81,13 +81,13 @@ def transport_for(address: Address, transports: PartGroup = TRANSPORTS) -> type[
     Raises:
         InvalidRequest: As ``transport_named``, or the transport takes addresses of the other form.
     """
-    found = transport_named(address.scheme, transports)
-    if found.has_paths != bool(address.path):
-        form = "/PATH" if found.has_paths else "HOST:PORT"
+    transport_class = transport_named(address.scheme, transports)
+    if transport_class.has_paths != bool(address.path):
+        form = "/PATH" if transport_class.has_paths else "HOST:PORT"
         raise InvalidRequest(
             f"the transport {address.scheme!r} takes {address.scheme}://{form}, not {address}"
         )
-    return found
+    return transport_class
 
 
 async def listen(transport: Transport, address: Address, protocol: ProtocolFactory) -> asyncio.Server:

@@ -1,7 +1,9 @@
-"""Conversions: changes that give the keys of a bucket other digests or another protocol, and its removal.
+"""Conversions: online changes of a bucket's key placement or consistency mode, and its removal.
 
-driver.py       the node that takes all members through the phases
+driver.py       the node that takes all members through the phases; start here
 participant.py  a member's steps, and its staged copy of the bucket
-sender.py       how a replica sends its pages, and follows with the records that change
-exact_form.py   the records of a plain bucket as an exact bucket stores them
+sender.py       how a replica sends its pages, and then the records that change
+messages.py     the payloads of CONVERT calls
+exact_form.py   how eventually consistent records are rewritten for a strongly consistent bucket
+late_writes.py  how a member that missed a conversion saves the writes that only it has
 """

@@ -1,8 +1,9 @@
-"""Saves late writes: those that only absent members had when the others converted an empty bucket.
+"""Saves *late writes*, which only absent members had when the others converted an empty bucket.
 
-A request may lower W, so a bucket that is empty on all live nodes can have acknowledged writes. Before a node
-switches to the new generation, it stores its records as hints under their new digests. Hinted handoff then
-delivers them, and tombstone proofs and further conversions wait for that.
+A request may lower W, so a bucket that is empty on all live nodes can have acknowledged writes on a node that
+is down. When that node returns, and before it switches to the new generation, it stores its records as hints
+under their new digests. Hinted handoff then delivers them, and tombstone purging and further conversions wait
+for that.
 
 A strongly consistent bucket cannot merge them. Its clients may have read those keys as missing, and it keeps
 no tombstones to show which ones they have deleted. Its late writes go to a separate bucket for the operator.
@@ -42,14 +43,16 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
     uncopied = after.conversion.uncopied
     if not uncopied.first <= before.generation < after.generation <= uncopied.last:
         return
-    floor, now_ms = max(before.floor, uncopied.floor, after.floor), core.clock.wall_ms()
+    flushed_at, now_ms = max(before.floor, uncopied.floor, after.floor), core.clock.wall_ms()
     target, count = after, 0
-    for page in _pages(core, before, floor, with_hints=core.id in uncopied.absent):
-        if not (items := [item for item in page if not is_flushed_or_expired(item[2], floor, now_ms)]):
+    for page in _pages(core, before, flushed_at, with_hints=core.id in uncopied.absent):
+        if not (items := [item for item in page if not is_flushed_or_expired(item[2], flushed_at, now_ms)]):
             continue
         if after.properties.consistent or after.life != before.life:
             target = _late_bucket(core, after)
-            items = [(digest, name, kept) for digest, name, stored in items if (kept := above(stored, floor))]
+            items = [
+                (digest, name, kept) for digest, name, stored in items if (kept := above(stored, flushed_at))
+            ]
         _add_hints(core, target, items)
         count += len(items)
     if count:
@@ -59,9 +62,9 @@ def save_late_writes(core: Node, before: Bucket, after: Bucket) -> None:
         log.warning("%d records missed a conversion, and go to bucket %s", count, repr(target.name)[1:])
 
 
-def _pages(core: Node, bucket: Bucket, floor: int, *, with_hints: bool) -> Iterator[list[Item]]:
+def _pages(core: Node, bucket: Bucket, flushed_at: int, *, with_hints: bool) -> Iterator[list[Item]]:
     """Yield the records that this node holds as a primary, and then those that it holds as a fallback."""
-    is_flushed = floor >= max(bucket.newest, core.buckets.newest())
+    is_flushed = flushed_at >= max(bucket.newest, core.buckets.newest())
     for space in () if is_flushed else (bucket.space, bucket.space | ELEMENTS):
         after = b""
         while page := core.engine.scan(after, LAST_DIGEST, _PAGE_KEYS, _PAGE_BYTES, space):

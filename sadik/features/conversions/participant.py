@@ -1,8 +1,8 @@
-"""A member's part in the copy of a bucket: it does the driver's steps, and keeps the staged copy.
+"""A member's part in a conversion: it executes the driver's steps, and stores the staged copy.
 
-The staged copy has the digests of the bucket's next generation, and spaces of its own. So no read, repair or
-garbage collection meets it before the switch. A restart forgets which records have changed, so it ends the
-conversion.
+``driver.py`` describes the phases, and ``sender.py`` sends the records. The *staged copy* has the digests of
+the bucket's next generation, and its own storage spaces. So no read, repair or garbage collection sees it
+before the switch. The list of changed records is kept only in memory, so a restart cancels the conversion.
 """
 
 from __future__ import annotations
@@ -45,17 +45,17 @@ from sadik.storage.engine import DIGEST_BYTES
 from sadik.storage.service import SyncService
 
 _TIMEOUT_MS: Final = 60_000
-"""The limit of a call that no client waits for. It is long, because the receiver serves its clients first."""
+"""The timeout of a call that no client waits for. It is long, as the receiver serves its clients first."""
 _PROGRESS_S: Final = 0.5
 
 
 @dataclass(slots=True)
 class _Copy:
-    """A copy under way.
+    """A copy in progress.
 
     Attributes:
-        stamp: That of its conversion.
-        losses: ``Engine.losses`` when it began.
+        stamp: The timestamp that identifies its conversion.
+        losses: ``Engine.losses`` when the copy began.
     """
 
     stamp: int
@@ -69,7 +69,7 @@ class ConversionParticipant:
     """Answers CONVERT calls.
 
     Attributes:
-        on_cancel: Calls off the conversion of a bucket that this node drives.
+        on_cancel: Cancels the conversion of a bucket that this node drives.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class ConversionParticipant:
             copy.sender.stop()
 
     def on_bucket(self, name: bytes) -> None:
-        """End the work on a copy that has become the bucket, or is called off."""
+        """Stop the work on a copy that has become the bucket, or was cancelled."""
         if name in self._copies and not self._buckets.get(name).has_staged(self._copies[name].stamp):
             self._copies.pop(name).sender.stop()
 
@@ -119,7 +119,7 @@ class ConversionParticipant:
             reply = copy.sender.page_for(order)
         else:
             reply = self._check(order) if isinstance(order, Check) else self._save(copy, order)
-        # A page of the source leaves at once, because a barrier waits only for the values that were sent.
+        # Never throttle a page of the source, because a barrier waits only for values that were sent.
         if reply.packet or (isinstance(order, Records) and not order.is_paced):
             return reply
         self._pace.count(self._store.clock.monotonic_ns() - began_ns, share_min=SHARE_MIN)
@@ -146,7 +146,8 @@ class ConversionParticipant:
             return ConvertReply()
         if step.action == Action.STAGE:
             self._check_layout(step)
-            # After a power cut, records in an unknown space would pass for those of a lost flush.
+            # Persist the new space first: after a power cut, records in an unknown space look like flushed
+            # ones.
             await self._sync.on_disk(self._stage(name, request.stamp))
         copy = self._copy_of(request)
         sender = copy.sender
@@ -176,10 +177,10 @@ class ConversionParticipant:
 
     def _stage(self, name: bytes, stamp: int) -> int:
         """Begin a copy; returns the engine's ticket."""
-        known = self._buckets.get(name).conversion
+        conversion = self._buckets.get(name).conversion
         if (
-            known is None
-            or (known.stamp, known.phase) != (stamp, ConversionPhase.COPYING)
+            conversion is None
+            or (conversion.stamp, conversion.phase) != (stamp, ConversionPhase.COPYING)
             or name in self._copies
         ):
             raise Unavailable(f"node {self._peers.node} has called the conversion off")
@@ -202,8 +203,10 @@ class ConversionParticipant:
     def _prepare(self, bucket: Bucket) -> int:
         """Record that the staged copy is complete; returns the engine's ticket."""
         assert bucket.conversion is not None
-        known = replace(bucket.conversion, phase=ConversionPhase.PREPARED)
-        return self._buckets.update(bucket, conversion=known, staged=bucket.staged._replace(is_prepared=True))
+        conversion = replace(bucket.conversion, phase=ConversionPhase.PREPARED)
+        return self._buckets.update(
+            bucket, conversion=conversion, staged=bucket.staged._replace(is_prepared=True)
+        )
 
     async def _call(self, name: bytes, stamp: int, node: NodeId, order: Order) -> ConvertReply:
         return await self.endpoint.call(node, ConvertRequest(name, stamp, order), lane=BULK)
@@ -223,7 +226,7 @@ class ConversionParticipant:
             if store.memory.is_full:
                 raise LimitReached(f"node {self._peers.node} has no memory for the copy of the bucket")
             batch = packets.decode_sets([records.packet])[0]
-            # Replicas of a plain bucket would never repair or move a record from the future.
+            # Eventually consistent replicas would never repair or rebalance a record with a future timestamp.
             is_bound = copy.source.is_exact and not copy.target.is_exact
             stamp = pages.as_replacements(
                 batch, copy.target.space, store.hybrid.limit() if is_bound else STAMP_LIMIT
@@ -255,7 +258,7 @@ def source_of(buckets: BucketRegistry, name: bytes) -> Bucket:
 def _store_staged(
     store: Store, target: Bucket, batch: columns.Batch | None, removed: Sequence[bytes], stamp: int
 ) -> None:
-    """Change the staged copy of a bucket. ``stamp`` is the greatest one in the batch."""
+    """Write to the staged copy of a bucket. ``stamp`` is the greatest timestamp in the batch."""
     if target.is_exact:
         store.ticket_last = store.engine.write_step(batch, removed, ())
     elif batch is None:
