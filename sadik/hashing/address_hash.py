@@ -1,8 +1,9 @@
-"""The hash that gives a cluster's keys their digests. It is a part of the group ``sadik.hashes``.
+"""The pluggable hash function that maps a cluster's keys to their digests.
 
-The entry point names a function from bytes to 16 bytes or more, of which the first 16 count. A cluster keeps
-the *label* of its hash: the name, and a check value of some digests. So a function that has changed under its
-name is refused, and no key is looked for at a wrong place.
+An entry point in the group ``sadik.hashes`` names a function from bytes to 16 bytes or more, of which the
+first 16 are used. A cluster stores the *label* of its hash: the name, and a checksum of the digests of some
+samples. So a function that has changed under the same name is rejected, and no key is looked up under a wrong
+digest.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def address_hash(name: str, hashes: PartGroup = HASHES) -> AddressHash:
     """The installed hash of a name.
 
     Raises:
-        InvalidRequest: There is none, or it fails a first trial.
+        InvalidRequest: There is none, or it fails a check on sample inputs.
     """
     function = hashes.load(name)
     if name == DEFAULT and function is blake3:
@@ -66,19 +67,19 @@ def address_hash(name: str, hashes: PartGroup = HASHES) -> AddressHash:
 
 def _checked_digest(name: str, function: Hasher, sample: bytes) -> bytes:
     try:
-        found: object = function(sample)
+        result: object = function(sample)
     except Exception as error:
         raise InvalidRequest(f"the hash {name!r} fails: {type(error).__name__}: {error}") from error
-    if not isinstance(found, bytes) or len(found) < kernel.DIGEST_BYTES:
-        given = f"{len(found)} bytes" if isinstance(found, bytes) else type(found).__name__
+    if not isinstance(result, bytes) or len(result) < kernel.DIGEST_BYTES:
+        given = f"{len(result)} bytes" if isinstance(result, bytes) else type(result).__name__
         raise InvalidRequest(f"the hash {name!r} must give 16 bytes or more, and gives {given}")
-    return found[: kernel.DIGEST_BYTES]
+    return result[: kernel.DIGEST_BYTES]
 
 
 def name_in(label: str) -> str:
     """The name of the hash that has a label. A label of an unknown form is its own name."""
-    found = _LABEL.fullmatch(label)
-    return found[1] if found else label
+    parsed = _LABEL.fullmatch(label)
+    return parsed[1] if parsed else label
 
 
 def hash_with(label: str, hashes: PartGroup = HASHES) -> AddressHash:
