@@ -3,8 +3,8 @@
 This module does no I/O. A subclass, such as the one in ``streams.py``, opens the connections, and calls
 ``tick`` some twenty times a second. Everything that depends on time happens in ``tick``.
 
-A link may delay messages, and lose them when it breaks; within one link they arrive whole, once and in order.
-Nothing is sent again: request ids, deadlines and retries live above.
+A link may delay messages, and lose them when it breaks. Within one link they arrive intact, once and in
+order. Nothing is retransmitted: request ids, deadlines and retries belong to higher layers.
 
 There is one link for each node and lane. Any node that knows an address may dial it. If two nodes know each
 other, the one with the smaller id dials at once, and the other one after a grace time. If both dial:
@@ -13,8 +13,8 @@ other, the one with the smaller id dials at once, and the other one after a grac
   if it has sent a HELLO itself and has the smaller id. Otherwise it accepts, and cancels its own attempt.
 - A WELCOME therefore wins. It replaces any link that the dialling node has accepted meanwhile, because the
   other side has cancelled that link.
-- A link on which nothing was heard for some two heartbeats does not count as live: the other side may have
-  lost it already.
+- A link without input for about two heartbeat intervals does not count as live, because the other side may
+  already have lost it.
 
 A link is closed if its peer sends nothing, or reads nothing of the queue, for ``peer_timeout_ms``. Every
 frame counts as a heartbeat, and an idle link sends a PING. An idle bulk link rests: it relies on the data
@@ -51,13 +51,11 @@ log = logging.getLogger("sadik.comms")
 
 PAUSES: Final = Backoff(50, 2000)
 GRACE_MS: Final = 250
-"""The node with the greater id waits this long for the other one to dial. It covers a few attempts.
-"""
+"""The node with the greater id waits this long, a few attempts, for the other one to dial."""
 STEADY_MS: Final = 1000
 """A link that stays up this long resets the backoff."""
 HANDSHAKES_MAX: Final = 64
-"""The most accepted connections in their handshake, about 1 MiB. One more closes the oldest.
-"""
+"""The most accepted connections in their handshake (about 1 MiB). A further one closes the oldest."""
 NODES_MAX: Final = 1024
 """The most nodes that are linked at once."""
 AWAY_MS: Final = 3000
@@ -88,13 +86,13 @@ class Links(ABC):
     Args:
         secret: Shared by the nodes of the cluster; None switches authentication off.
         old_secret: Also accepted, while ``secret`` replaces it.
-        payload_bytes_max: Longest payload of a message; longer ones are neither sent nor taken.
+        payload_bytes_max: The longest payload of a message. Longer ones are neither sent nor accepted.
     Attributes:
-        identity: This node in handshakes.
+        identity: How this node introduces itself in handshakes.
         outbox: Sends messages on the links that are up.
-        limits: Gives the time that slow links add to waits.
-        tick_ns: Time between two calls of ``tick``.
-        take_view: Gets the views that other nodes tell, each before any later message of that node.
+        limits: Computes the time that slow links add to timeouts.
+        tick_ns: The time between two calls of ``tick``.
+        take_view: Gets each view (``link.py``) that another node sends, before any later message from it.
     """
 
     def __init__(
@@ -139,7 +137,7 @@ class Links(ABC):
         self._port = PortStatistics()
 
     def set_receiver(self, receiver: LinkReceiver) -> None:
-        """Set the object that gets messages and hears of links; before ``start``."""
+        """Set the object that gets messages and link events. Call this before ``start``."""
         self._receiver, self.outbox.inbox = receiver, receiver.inbox
 
     def set_failure_detector(self, detector: FailureDetector) -> None:
@@ -157,7 +155,7 @@ class Links(ABC):
     # Nodes.
 
     def connect(self, node: NodeId, address: Address) -> None:
-        """Keep both lanes to a node, with backoff and jitter; a new address replaces the old one."""
+        """Keep both lanes to a node up, with backoff and jitter. A new address replaces the old one."""
         if node == self.identity.node:
             raise ValueError(f"node {node} does not connect to itself")
         for introduction in list(self._introductions.values()):
@@ -193,7 +191,7 @@ class Links(ABC):
             if dial := self._dials.pop((node, lane), None):
                 self._cancel_attempt(dial)
             if link := self._up[lane].pop(node, None):
-                # Reported when the connection has ended: the caller may be in the middle of something.
+                # Report it only once the connection has ended, so that no callback re-enters the caller.
                 self._close_gently(link, report="forgotten")
             self._counters.pop((node, lane), None)
 
@@ -201,7 +199,7 @@ class Links(ABC):
         return node in self._up[lane]
 
     def queued_bytes(self, node: NodeId, lane: int) -> int:
-        """Bytes that wait to be sent; bulk senders wait while there are more than their window."""
+        """The bytes that wait to be sent. Bulk senders pause while this exceeds their window."""
         link = self._up[lane].get(node)
         return 0 if link is None else link.wire.queued_bytes() + link.writer.held_bytes
 
@@ -231,7 +229,7 @@ class Links(ABC):
     # Views and suspicion.
 
     def tell_view(self, payload: bytes, *, is_lazy: bool = False) -> None:
-        """Send a view on each data link, behind all earlier messages. A new link begins with the latest.
+        """Send a view on each data link, after all earlier messages. A new link starts with the latest.
 
         A lazy view waits for the link's next message or for ``flush_view``. A later view replaces it.
         """
@@ -246,7 +244,7 @@ class Links(ABC):
         return self._monitor.find_overdue(now_ns)
 
     def slowest_ns(self) -> int:
-        """The longest of the usual answer times of the linked nodes."""
+        """The longest usual response time (``Silence.usual_ns``) among the connected nodes."""
         return max((link.silence.usual_ns for link in self._up[DATA].values()), default=0)
 
     # Connections, which a subclass opens.
@@ -282,7 +280,7 @@ class Links(ABC):
         return link
 
     def on_failed(self, dial: Dial, attempt: int, reason: str) -> None:
-        """Dial again later, as no connection could be opened."""
+        """Schedule another attempt, because no connection could be opened."""
         if dial.pending and attempt == dial.attempts:
             self._retry_later(dial, f"cannot be reached: {reason}", patience_ms=AWAY_MS)
 
@@ -315,7 +313,7 @@ class Links(ABC):
                 self._dial_if_due(dial, now_ns)
 
     def keep_alive(self) -> None:
-        """Send the signs of life that are due, for a caller that keeps the event loop from running."""
+        """Send the heartbeats that are due, for a caller that is blocking the event loop."""
         now_ns = self._clock.monotonic_ns()
         for link in self._up[BULK].values():
             link.keep_alive(now_ns, self._heartbeat_ns)
@@ -332,7 +330,7 @@ class Links(ABC):
         self.tick()
 
     def close_all(self) -> None:
-        """Dial no more and close all links gently; ``is_closing`` until the last one has ended."""
+        """Stop dialling, and close all links gracefully. ``is_closing`` holds until the last has ended."""
         self._running = False
         for dial in [*self._dials.values(), *self._introductions.values()]:
             self._cancel_attempt(dial)
@@ -430,7 +428,7 @@ class Links(ABC):
             self.take_view(link.identity.node, payload)
 
     def on_refused(self, link: Link, refusal: Refuse) -> None:
-        """End a handshake in which one side does not let the other one in."""
+        """End a handshake in which one side has rejected the other."""
         dial = self._handshaking.pop(link, None)
         peer = link.wire.peer()
         if dial is None:
@@ -438,7 +436,7 @@ class Links(ABC):
             link.wire.write(refuse(refusal))
             self._close_gently(link)
             # The other side may never close its end.
-            refused = [one for one in self._closing if not one.up_ns]
+            refused = [closing for closing in self._closing if not closing.up_ns]
             if len(refused) > HANDSHAKES_MAX:
                 del self._closing[refused[0]]
                 refused[0].wire.abort()
@@ -461,7 +459,7 @@ class Links(ABC):
             self._retry_later(dial, f"does not let this node in: {refusal.reason}")
 
     def on_broken(self, link: Link, reason: str, *, protocol: bool) -> None:
-        """End a link that cannot go on. ``protocol``: the other side sent bytes that are not the protocol."""
+        """End a broken link. ``protocol`` means that the other side has violated the protocol."""
         if protocol:
             self._port.broken += 1
             log.warning("%s does not speak the protocol: %s", link.wire.peer(), reason)
@@ -528,7 +526,7 @@ class Links(ABC):
         if dial.pending or now_ns < dial.due_ns or not self._running:
             return
         if (dial.node or dial.found) in self._up[dial.lane]:
-            # Until that link is lost, and _redial sets another time.
+            # Suspend dialling until that link is lost, and ``_redial`` sets a new time.
             dial.due_ns = NEVER_NS
             return
         if not dial.node and self._is_dialled(dial):
@@ -586,7 +584,7 @@ class Links(ABC):
                 dial.due_ns += jittered_ns(GRACE_MS, self._entropy)
 
     def _cancel_attempt(self, dial: Dial) -> None:
-        """End the attempt under way, if there is one."""
+        """Cancel the connection attempt in progress, if there is one."""
         dial.pending = False
         link, dial.link = dial.link, None
         if link is not None:

@@ -1,14 +1,17 @@
-"""Quick suspicion: notices within milliseconds that a node owes an answer and sends nothing.
+"""The fast failure detector: notices within milliseconds that a node does not answer a request.
 
-A node is *silent* once its debt is older than a fifth of the patience, beyond its usual answer time. It is
-then probed by a PING, because only that request needs no work. It is *overdue* once the PING has had the rest
-of the patience. Any input ends the debt.
+Each ``Link`` has a ``Silence``, which ``failure_detection.py`` polls. The *timeout* here is the setting
+``takeover_ms``. A node's *usual* response time is its smoothed round trip plus four deviations, like TCP's
+retransmission timeout (RFC 6298).
 
-The usual time is the smoothed round trip plus four deviations, like the time-out of TCP (RFC 6298).
+1. A request is sent, and the node owes a reply. Any input from the node resets this state.
+2. The node is *silent* once the wait exceeds its usual time plus a fifth of the timeout. It is then probed
+   with a PING, the only request that needs no work to answer.
+3. The node is *overdue* once the PING has been unanswered for the usual time plus the rest of the timeout.
 
-Round trips vary much if a node waits for a core. Such a node is well, but its rare long turns take many times
-as long as usual. So its probe gets up to four further patiences. A takeover would give the updates under way
-an unknown outcome, and would add work to a cluster that has too much.
+Round trips vary widely if a node is waiting for a CPU core. Such a node is healthy, but its rare long turns
+take many times as long as usual. So its probe gets up to four extra timeouts. A takeover would leave the
+updates in flight with an unknown outcome, and would add work to a cluster that is already overloaded.
 
 This module is compiled (``silence.pxd``).
 """
@@ -20,21 +23,21 @@ from typing import Final
 from sadik.kernels import frames
 
 _COUNTED_NS: Final = 50_000_000
-"""The most time that counts between two looks. A longer gap may be a pause of this process."""
+"""The most time that counts between two checks. A longer gap may be a pause of this process."""
 _BUSY_DEVIATIONS: Final = 64
-"""A probe gets this many deviations instead of the patience, if that is longer."""
+"""A probe gets this many deviations instead of the timeout, if that is longer."""
 _BUSY_PATIENCES_MAX: Final = 5
 
 
 class Silence:
-    """The silence of the node at the other end of one link.
+    """Tracks how long the node at the other end of one link has left a request unanswered.
 
     Args:
         traffic: Counts the link's input.
     """
 
     def __init__(self, traffic: frames.Traffic, patience_ns: int) -> None:
-        # The link's input at the beginning of the debt. The debt has ended if there is more.
+        # The bytes received when the oldest unanswered request was sent. Any further input ends the wait.
         self._owed_bytes = -1
         self._traffic = traffic
         self._patience_ns = patience_ns
@@ -53,24 +56,24 @@ class Silence:
 
     @property
     def spent(self) -> float:
-        """The share of its time that the probe has had."""
+        """The fraction of the probe's timeout that has elapsed. From 1 on, the node is overdue."""
         patience_ns = self._patience_ns
         busy_ns = min(_BUSY_DEVIATIONS * self._deviation_ns, _BUSY_PATIENCES_MAX * patience_ns)
         return self._waited_ns / (max(patience_ns, busy_ns) - patience_ns // 5 + self.usual_ns)
 
     def observe(self, sample_ns: int) -> None:
-        """Add a measured round trip. A single very late one is a pause, and must not hide the next pause."""
+        """Add a measured round trip. A single outlier is ignored, or one pause would mask the next."""
         is_late = sample_ns > self._patience_ns + self.usual_ns
         if not self._round_trip_ns:
             self._round_trip_ns, is_late = sample_ns, False
         elif self._was_late or not is_late:
-            off_ns = sample_ns - self._round_trip_ns
-            self._round_trip_ns += off_ns // 8
-            self._deviation_ns += (abs(off_ns) - self._deviation_ns) // 4
+            error_ns = sample_ns - self._round_trip_ns
+            self._round_trip_ns += error_ns // 8
+            self._deviation_ns += (abs(error_ns) - self._deviation_ns) // 4
         self._was_late = is_late
 
     def expect(self, now_ns: int) -> None:
-        """Note a request that the node will answer. An older debt stays."""
+        """Note a request that the node will answer. If it already owes a reply, the older time stays."""
         if self._owed_bytes != self._traffic.bytes_in:
             self._owed_bytes, self._owed_ns = self._traffic.bytes_in, now_ns
             self._looked_ns = self._waited_ns = 0
@@ -81,7 +84,7 @@ class Silence:
         return now_ns - self._owed_ns > self._patience_ns // 5 + self.usual_ns
 
     def count(self, now_ns: int) -> float:
-        """Count the time of a silent node's probe, which begins with the first call. Returns ``spent``."""
+        """Advance the timer of a silent node's probe, which starts at the first call. Returns ``spent``."""
         if self._looked_ns:
             self._waited_ns += min(now_ns - self._looked_ns, _COUNTED_NS)
         self._looked_ns = max(now_ns, 1)

@@ -1,9 +1,22 @@
-"""Takes a bucket through the phases of a conversion. The node that does so is the *driver*.
+"""The coordinator of a bucket conversion, called its *driver*.
 
-The members copy the keys while clients write. A short pause follows, for the last changes and a two-phase
-commit. Until the driver switches, the bucket is untouched, and any failure only calls the conversion off.
+A conversion changes a bucket's key placement or consistency mode, or removes the bucket. The members build a
+*staged copy* under new digests while clients write. A short pause follows, for the last changes and a
+two-phase commit. The driver sends the members CONVERT steps (``messages.py``), and PAUSE calls with the phase
+(``node/keyspace/pauses.py``). Gossip also spreads the phase.
 
-A bucket without records needs no copy, and neither does a removal. Only these can do without some members.
+phase     what happens                                 who may cancel
+COPYING   members copy the keys; clients continue      an operator, or any member
+PAUSED    requests drain; the last changes are sent    any member
+PREPARED  the copy is on all disks                     the driver
+SWITCHED  the copy has become the bucket               no one
+FILLING   replaces SWITCHED if no keys are copied      no one
+OVER      the conversion has ended or was cancelled
+
+Invariant: until the driver switches, the bucket is untouched, and any failure only cancels the conversion.
+
+An empty bucket needs no copy, and neither does a removal. Only these two can proceed while members are down.
+A *spare* bucket holds the keys of a conversion that an earlier version of Sadik began.
 """
 
 from __future__ import annotations
@@ -51,7 +64,7 @@ class ConversionProgress(NamedTuple):
 
     Attributes:
         work: The progress of the copy and its comparison.
-        waits: The reason why a paused conversion does not go on, or empty.
+        waits: The reason why a paused conversion cannot continue, or empty.
     """
 
     bucket: bytes
@@ -60,16 +73,16 @@ class ConversionProgress(NamedTuple):
 
 
 class _Outdated(Unavailable):
-    """Clients have changed the bucket in a way that needs another attempt."""
+    """Clients have changed the bucket in a way that requires another attempt."""
 
 
 _CALLED_OFF: Final = "an operator or another node has called the conversion off"
 _ATTEMPTS: Final = 5
 _CATCH_UPS_MAX: Final = 8
 _CAUGHT_UP_NS: Final = 50_000_000
-"""The pause begins once the members need less than this for the changes of the last round."""
+"""The pause begins once a round of catching up with the changes takes less than this."""
 _PAUSED_MS: Final = 10_000
-"""The limit of a step that clients wait for."""
+"""The timeout of a step that clients wait for."""
 _SEND_WEIGHT: Final = 2
 """Sending a record takes about this many times as long as comparing it."""
 _RETRY_NS: Final = 1_000_000_000
@@ -84,10 +97,10 @@ _OPEN_ROUND_TRIPS: Final = 12
 
 
 class Conversions(Feature):
-    """Drives conversions, and takes them up again after a failure.
+    """Drives conversions, and resumes or cancels them after a failure.
 
     Attributes:
-        waits: By bucket, the reason why a conversion that this node drives does not go on.
+        waits: By bucket, the reason why a conversion that this node drives cannot continue.
     """
 
     def __init__(
@@ -111,7 +124,7 @@ class Conversions(Feature):
         self._exact = exact
         self._is_up, self._limits = peers.is_up, peers.limits
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
-        self._unfinished = {name: None for name, one in self._buckets.by_name.items() if one.conversion}
+        self._unfinished = {name: None for name, bucket in self._buckets.by_name.items() if bucket.conversion}
         self._retry_ns = 0
         self._progress: dict[bytes, WorkProgress] = {}
         participant.on_cancel.subscribe(self._cancel_here)
@@ -142,13 +155,13 @@ class Conversions(Feature):
             raise Unavailable(f"{error}; {NOTHING_DONE}") from None
 
     async def run(self, name: bytes, target: BucketProperties | None, named: tuple[str, ...] = ()) -> None:
-        """Give a bucket other properties, or remove it. The work goes on if the caller is cancelled.
+        """Convert a bucket to ``target``, or remove it if None. Cancelling the caller does not stop it.
 
         Args:
             named: As in ``Conversion``.
         Raises:
-            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is as it was.
-            Unavailable: A node has failed. The error says whether the conversion goes on later.
+            InvalidRequest, LimitReached: The keys cannot be copied now. The bucket is unchanged.
+            Unavailable: A node has failed. The error says whether the conversion will continue later.
         """
         while (earlier := self._tasks.get(name)) is not None and not self._buckets.get(name).is_converted:
             await asyncio.wait([earlier])
@@ -162,7 +175,7 @@ class Conversions(Feature):
         task.result()
 
     async def cancel(self, name: bytes) -> bool:
-        """Call off the conversion of a bucket; False if there is none.
+        """Cancel the conversion of a bucket; False if there is none.
 
         Raises:
             InvalidRequest: The copy is complete, so it is too late.
@@ -170,20 +183,20 @@ class Conversions(Feature):
         """
         if not self._buckets.get(name).is_converted:
             return False
-        known = self._record(name)
-        request = ConvertRequest(name, known.stamp, Step(Action.CANCEL))
-        await self._participant.endpoint.call(known.driver, request, timeout_ms=_PAUSED_MS)
+        conversion = self._record(name)
+        request = ConvertRequest(name, conversion.stamp, Step(Action.CANCEL))
+        await self._participant.endpoint.call(conversion.driver, request, timeout_ms=_PAUSED_MS)
         await self._announce(name)
         return True
 
     def _cancel_here(self, name: bytes) -> None:
-        known = self._buckets.get(name).conversion
-        if known is None or known.phase != ConversionPhase.COPYING or known.stops_writes:
+        conversion = self._buckets.get(name).conversion
+        if conversion is None or conversion.phase != ConversionPhase.COPYING or conversion.stops_writes:
             raise InvalidRequest("the keys are copied already, so the conversion cannot be called off")
-        self._buckets.convert(name, known.called_off())
+        self._buckets.convert(name, conversion.called_off())
 
     async def wait_for_move(self) -> None:
-        """Wait some time for the move that another N has begun, because no keys are copied during it."""
+        """Wait a while for the rebalancing that a change of N has started, as it blocks copying keys."""
         await until(
             lambda: self._members.view.layout.is_settled, _MOVE_MS + self._limits.extra_ms(_MOVE_ROUND_TRIPS)
         )
@@ -194,16 +207,16 @@ class Conversions(Feature):
         with self._pauses.writing([name for name in self._buckets.paused if spare_of(name) == spare]):
             await self._remove_spare(spare)
 
-    # Failures.
+    # Recovery from failures.
 
     def on_bucket(self, name: bytes) -> None:
-        """A fact of a bucket has changed."""
+        """Handle a change of a bucket's metadata."""
         self._participant.on_bucket(name)
         if self._buckets.get(name).conversion is not None:
             self._unfinished[name] = None
 
     def on_tick(self, now_ns: int) -> None:
-        """Go on with conversions that nobody drives."""
+        """Resume or cancel the unfinished conversions for which this node has no running task."""
         if self._unfinished and now_ns >= self._retry_ns:
             self._retry_ns = now_ns + _RETRY_NS
             for name in [name for name in self._unfinished if name not in self._tasks]:
@@ -213,30 +226,33 @@ class Conversions(Feature):
                     self.waits[name] = str(error)
 
     def _resume(self, name: bytes) -> None:
-        known, spare = self._record(name), self._buckets.get(spare_of(name))
-        is_own, members = known.driver == self._me, self._members.present()
-        if known.phase == ConversionPhase.OVER:
+        """Decide what this node does about an unfinished conversion: cancel, finish, take over or wait."""
+        conversion, spare = self._record(name), self._buckets.get(spare_of(name))
+        is_own, members = conversion.driver == self._me, self._members.present()
+        if conversion.phase == ConversionPhase.OVER:
             self.waits.pop(name, None)
             if is_own and spare.stored and not spare.is_removed:
                 self._spawn(name, self._remove_spare(spare.name))
             else:
                 del self._unfinished[name]
-        elif known.phase <= ConversionPhase.PAUSED:
-            # The driver switches only after this node has confirmed a later phase.
-            has_vote = not known.generation or self._buckets.get(name).has_staged(known.stamp)
-            is_orphaned = not self._is_up(known.driver) and self._me not in known.absent
+        elif conversion.phase <= ConversionPhase.PAUSED:
+            # Cancelling is safe: the driver switches only after this node has confirmed a later phase.
+            has_vote = not conversion.generation or self._buckets.get(name).has_staged(conversion.stamp)
+            is_orphaned = not self._is_up(conversion.driver) and self._me not in conversion.absent
             if is_own or (is_orphaned and has_vote):
-                self._buckets.convert(name, known.called_off())
+                self._buckets.convert(name, conversion.called_off())
             elif is_orphaned:
-                self._spawn(name, self._call_off_orphan(name, known))
-        elif known.is_switching and not (is_own or self._is_up(known.driver)):
-            self._spawn(name, self._end(name, known))
+                self._spawn(name, self._call_off_orphan(name, conversion))
+        elif conversion.is_switching and not (is_own or self._is_up(conversion.driver)):
+            self._spawn(name, self._end(name, conversion))
         elif is_own:
-            self._spawn(name, self._go_on(name, known))
-        elif known.driver not in members and self._me == min(
-            members - {*known.absent} or members, default=None
+            self._spawn(name, self._go_on(name, conversion))
+        elif conversion.driver not in members and self._me == min(
+            members - {*conversion.absent} or members, default=None
         ):
-            self._buckets.convert(name, replace(known, takeovers=known.takeovers + 1, driver=self._me))
+            self._buckets.convert(
+                name, replace(conversion, takeovers=conversion.takeovers + 1, driver=self._me)
+            )
 
     def _spawn(self, name: bytes, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._tasks[name] = asyncio.get_running_loop().create_task(work)
@@ -257,8 +273,8 @@ class Conversions(Feature):
 
     async def yield_to_driver(self, name: bytes) -> None:
         """End this node's work on a bucket before another driver begins."""
-        known = self._record(name)
-        if known.driver != self._me and not known.is_switching and (task := self._tasks.get(name)):
+        conversion = self._record(name)
+        if conversion.driver != self._me and not conversion.is_switching and (task := self._tasks.get(name)):
             task.cancel()
             await asyncio.wait([task])
 
@@ -266,27 +282,27 @@ class Conversions(Feature):
 
     async def _begin(self, name: bytes, target: bytes, named: tuple[str, ...]) -> None:
         try:
-            own = await self._decide(name, target, named)
+            conversion = await self._decide(name, target, named)
         except SadikError as error:
             await self._announce(name)
             kind = type(error) if isinstance(error, InvalidRequest) else Unavailable
             raise kind(f"{str(error).partition(';')[0]}; {NOTHING_DONE}") from error
         try:
-            await self._go_on(name, own)
+            await self._go_on(name, conversion)
         except SadikError as error:
             text = f"{str(error).partition(';')[0]}; requests to the bucket wait until the change has gone on"
             raise Unavailable(f"{text}, which it does by itself", maybe_applied=True) from error
 
     async def _decide(self, name: bytes, target: bytes, named: tuple[str, ...]) -> Conversion:
-        """Bring a conversion to the phase from which nobody calls it off."""
+        """Bring a conversion to its commit point, after which it can no longer be cancelled."""
         copies, attempts = False, 0
         while True:
             absent = self._dispensable(name, removes=not target)
-            # Commands of several steps can end during the hold. The conversion would stop them half way.
+            # Hold first, so that multi-step commands can finish. The conversion would interrupt them.
             replies = await self._pauses.hold(name, self._require_all_members(absent))
             if self._buckets.get(name).is_converted:
                 raise being_converted(name)
-            copies |= bool(target) and any(one.has_records for one in replies.values())
+            copies |= bool(target) and any(reply.has_records for reply in replies.values())
             try:
                 return await self._attempt(name, target, named, copies=copies, absent=absent)
             except _Outdated:
@@ -306,62 +322,64 @@ class Conversions(Feature):
     ) -> Conversion:
         bucket = self._buckets.get(name)
         stamp = max(self._store.stamp_above(0), bucket.conversion.stamp + 1 if bucket.conversion else 0)
-        own = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named)
+        conversion = Conversion(stamp, ConversionPhase.PAUSED, 0, self._me, has_spare, target, named=named)
         if bucket.conversion:
-            own = replace(own, uncopied=bucket.conversion.uncopied)
+            conversion = replace(conversion, uncopied=bucket.conversion.uncopied)
         if absent and not copies:
-            own = replace(own, absent=absent, next_generation=bucket.generation + 1)
+            conversion = replace(conversion, absent=absent, next_generation=bucket.generation + 1)
         if copies:
             self._require_all_members()
-            own = replace(own, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
-        self._buckets.convert(name, own)
-        floor = source_of(self._buckets, name).floor
+            conversion = replace(conversion, phase=ConversionPhase.COPYING, generation=bucket.generation + 1)
+        self._buckets.convert(name, conversion)
+        flushed_at = source_of(self._buckets, name).floor
         try:
-            return await (self._copy(name, own, floor) if copies else self._pause_empty(name, own))
+            return await (
+                self._copy(name, conversion, flushed_at) if copies else self._pause_empty(name, conversion)
+            )
         except SadikError as error:
             if (known := self._record(name)).stamp != stamp or known.phase > ConversionPhase.PREPARED:
                 raise Unavailable(_CALLED_OFF) from error
             self._buckets.convert(name, known.called_off())
             if copies:
-                # The replies bring a flush that this node has not heard of.
+                # The replies also bring any flush that this node has not learned of yet.
                 await self._announce(name)
-                if source_of(self._buckets, name).floor != floor:
+                if source_of(self._buckets, name).floor != flushed_at:
                     raise _Outdated("the bucket was flushed during each attempt") from error
             raise
 
-    async def _pause_empty(self, name: bytes, own: Conversion) -> Conversion:
-        await self._tell(name, own)
-        await self._without_hints(name, own, _HINTS_ROUNDS)
-        own = self._advance(name, own, ConversionPhase.PREPARED)
-        replies = await self._tell(name, own)
-        if own.target and any(one.has_records for one in replies.values()):
+    async def _pause_empty(self, name: bytes, conversion: Conversion) -> Conversion:
+        await self._tell(name, conversion)
+        await self._without_hints(name, conversion, _HINTS_ROUNDS)
+        conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
+        replies = await self._tell(name, conversion)
+        if conversion.target and any(reply.has_records for reply in replies.values()):
             raise _Outdated("the bucket has just got its first keys")
-        bucket, uncopied = self._buckets.get(name), own.uncopied
-        if own.target and own.absent:
-            uncopied = uncopied.extended(bucket.generation, bucket.floor, own.absent)
-        return self._advance(name, own, ConversionPhase.FILLING, uncopied=uncopied)
+        bucket, uncopied = self._buckets.get(name), conversion.uncopied
+        if conversion.target and conversion.absent:
+            uncopied = uncopied.extended(bucket.generation, bucket.floor, conversion.absent)
+        return self._advance(name, conversion, ConversionPhase.FILLING, uncopied=uncopied)
 
-    async def _copy(self, name: bytes, own: Conversion, floor: int) -> Conversion:
-        """Have all members stage a whole copy of a bucket, and switch this node to it."""
-        bucket, target = self._buckets.get(name), own.properties
+    async def _copy(self, name: bytes, conversion: Conversion, flushed_at: int) -> Conversion:
+        """Have all members stage a complete copy of a bucket, and switch this node to it."""
+        bucket, target = self._buckets.get(name), conversion.properties
         assert target is not None
-        replies = await self._without_hints(name, own, _HINTS_ROUNDS)
+        replies = await self._without_hints(name, conversion, _HINTS_ROUNDS)
         if not await until(lambda: self._members.view.layout.is_settled, 1000 + self._limits.extra_ms(2)):
             raise InvalidRequest("the data of the last layout is still moving, as `sadik moves` shows")
         self._check_room(name, target, replies)
         layout = self._members.view.layout.mark
 
         async def ask(action: Action, stamp: int = 0) -> list[ConvertReply]:
-            request = ConvertRequest(name, own.stamp, Step(action, layout, floor, stamp))
-            timeout_ms = None if own.phase == ConversionPhase.COPYING else _PAUSED_MS
+            request = ConvertRequest(name, conversion.stamp, Step(action, layout, flushed_at, stamp))
+            timeout_ms = None if conversion.phase == ConversionPhase.COPYING else _PAUSED_MS
             outcomes = await self._participant.endpoint.ask_all(replies, request, timeout_ms=timeout_ms)
-            self._check_own(name, own)
+            self._check_own(name, conversion)
             return list(all_replies(outcomes).values())
 
         await ask(Action.STAGE)
-        held = sum(one.usage.held.records for one in replies.values() if one.usage)
+        held = sum(reply.usage.held.records for reply in replies.values() if reply.usage)
         await self._copy_pages(name, ask, held / self._members.view.effective_n(bucket.properties.n))
-        await self._without_hints(name, own, _HINTS_ROUNDS)
+        await self._without_hints(name, conversion, _HINTS_ROUNDS)
         for _ in range(_CATCH_UPS_MAX):
             began_ns = self._now_ns()
             await ask(Action.CATCH_UP)
@@ -369,35 +387,42 @@ class Conversions(Feature):
                 break
 
         await self._pauses.hold(name, self._require_all_members())
-        own = self._advance(name, own, ConversionPhase.PAUSED)
-        await self._tell(name, own)
-        await self._without_hints(name, own, _PAUSED_HINTS_ROUNDS)
+        conversion = self._advance(name, conversion, ConversionPhase.PAUSED)
+        await self._tell(name, conversion)
+        await self._without_hints(name, conversion, _PAUSED_HINTS_ROUNDS)
         await ask(Action.SEAL)
-        stamp = max(one.stamp for one in await ask(Action.FINISH))
-        own = self._advance(name, own, ConversionPhase.PREPARED)
+        stamp = max(reply.stamp for reply in await ask(Action.FINISH))
+        conversion = self._advance(name, conversion, ConversionPhase.PREPARED)
         await ask(Action.PREPARE, stamp)
 
-        own, floor = replace(own, phase=ConversionPhase.SWITCHED), 0 if target.consistent else floor
-        facts = {"conversion": own, "generation": own.generation, "floor": floor}
-        self._buckets.set_properties(name, target, self._store.stamp_above(0), own.named or None, **facts)
-        return own
+        conversion, flushed_at = (
+            replace(conversion, phase=ConversionPhase.SWITCHED),
+            0 if target.consistent else flushed_at,
+        )
+        metadata = {"conversion": conversion, "generation": conversion.generation, "floor": flushed_at}
+        self._buckets.set_properties(
+            name, target, self._store.stamp_above(0), conversion.named or None, **metadata
+        )
+        return conversion
 
     async def _copy_pages(
         self, name: bytes, ask: Callable[[Action], Awaitable[list[ConvertReply]]], records: float
     ) -> None:
         """Wait until all pages are sent and compared, and note the progress."""
         began_ns, replies = self._now_ns(), await ask(Action.COPY)
-        while not all(one.is_copied for one in replies):
-            done = sum(_SEND_WEIGHT * one.sent + one.checked for one in replies)
+        while not all(reply.is_copied for reply in replies):
+            done = sum(_SEND_WEIGHT * reply.sent + reply.checked for reply in replies)
             part = done / (_SEND_WEIGHT + 1) / max(1, records)
             self._progress[name] = WorkProgress.of(_BEGUN.name, part, self._now_ns() - began_ns)
             replies = await ask(Action.COPY)
         self._progress[name] = WorkProgress.of(_BEGUN.name, 1, 0)
 
-    async def _without_hints(self, name: bytes, own: Conversion, rounds: int) -> dict[NodeId, PauseReply]:
-        """The state of a bucket at each node, once no hint has a write that all replicas may lack."""
+    async def _without_hints(
+        self, name: bytes, conversion: Conversion, rounds: int
+    ) -> dict[NodeId, PauseReply]:
+        """Poll the members until no hint holds a write that all replicas may lack; return their replies."""
         for _ in range(rounds):
-            replies = await self._tell(name, own)
+            replies = await self._tell(name, conversion)
             if not (keepers := [node for node, reply in replies.items() if reply.has_hints]):
                 return replies
             await asyncio.sleep(_HINTS_PAUSE_S)
@@ -405,78 +430,86 @@ class Conversions(Feature):
 
     def _check_room(self, name: bytes, target: BucketProperties, replies: dict[NodeId, PauseReply]) -> None:
         """Raise ``LimitReached`` unless the copy fits."""
-        view, usages = self._members.view, {node: one.usage for node, one in replies.items() if one.usage}
-        if found := bucket_shortages(view, usages, self._buckets.get(name).properties, target, is_copy=True):
-            raise LimitReached(f"for a copy of the bucket, {found[0]}")
+        view, usages = (
+            self._members.view,
+            {node: reply.usage for node, reply in replies.items() if reply.usage},
+        )
+        if shortages := bucket_shortages(
+            view, usages, self._buckets.get(name).properties, target, is_copy=True
+        ):
+            raise LimitReached(f"for a copy of the bucket, {shortages[0]}")
 
-    async def _call_off_orphan(self, name: bytes, known: Conversion) -> None:
-        """Call off a copy whose driver is down, although this node has no part in it.
+    async def _call_off_orphan(self, name: bytes, conversion: Conversion) -> None:
+        """Cancel a copy whose driver is down, on a node that has staged no part of it.
 
-        The driver may have gone on without this node. But then the other members have a later phase.
+        The driver may have continued without this node. In that case the other members report a later phase,
+        and nothing is cancelled.
         """
-        others = self._members.present() - {known.driver, self._me}
+        others = self._members.present() - {conversion.driver, self._me}
         # A node that has just joined may only lack its link to the driver.
-        if self._members.view.me >= 0 or known.driver not in self._members.present():
+        if self._members.view.me >= 0 or conversion.driver not in self._members.present():
             await self._pauses.tell(name, others)
-            if self._record(name) == known:
-                self._buckets.convert(name, known.called_off())
+            if self._record(name) == conversion:
+                self._buckets.convert(name, conversion.called_off())
 
-    async def _go_on(self, name: bytes, own: Conversion) -> None:
-        """End a conversion that only its driver can end, also after a restart or a takeover."""
-        if own.phase == ConversionPhase.PREPARED:
-            # This fails if a member has heard of a switch that this node has lost.
-            await self._tell(name, own)
-            self._buckets.convert(name, own.called_off())
+    async def _go_on(self, name: bytes, conversion: Conversion) -> None:
+        """Complete or abort a conversion that only its driver can end, even after a restart or takeover."""
+        if conversion.phase == ConversionPhase.PREPARED:
+            # This fails if a member has seen a switch that this node has lost, which prevents the abort.
+            await self._tell(name, conversion)
+            self._buckets.convert(name, conversion.called_off())
             await self._announce(name)
             return
-        if own.are_keys_in_spare:
-            await self._tell(name, own)
-            own = await self._attempt(name, own.target, own.named, copies=True, has_spare=True)
-        elif own.phase == ConversionPhase.FILLING:
-            await self._change_empty(name, own)
-        await self._end(name, own)
+        if conversion.are_keys_in_spare:
+            await self._tell(name, conversion)
+            conversion = await self._attempt(
+                name, conversion.target, conversion.named, copies=True, has_spare=True
+            )
+        elif conversion.phase == ConversionPhase.FILLING:
+            await self._change_empty(name, conversion)
+        await self._end(name, conversion)
         if self._buckets.get(name).is_exact:
             open_ms = _OPEN_MS + self._limits.extra_ms(_OPEN_ROUND_TRIPS)
             await self._exact.wait_until_open(name, RequestOptions(timeout_ms=open_ms))
 
-    async def _change_empty(self, name: bytes, own: Conversion) -> None:
+    async def _change_empty(self, name: bytes, conversion: Conversion) -> None:
         """Give a bucket without records its new properties, or empty and remove a bucket."""
         buckets, stamp = self._buckets, partial(self._store.stamp_above, 0)
-        facts = {"generation": own.next_generation} if own.absent else {}
-        if (target := own.properties) is not None:
-            if own.absent and target.consistent:
-                facts["floor"] = 0
-            buckets.set_properties(name, target, stamp(), own.named or None, **facts)
+        metadata = {"generation": conversion.next_generation} if conversion.absent else {}
+        if (target := conversion.properties) is not None:
+            if conversion.absent and target.consistent:
+                metadata["floor"] = 0
+            buckets.set_properties(name, target, stamp(), conversion.named or None, **metadata)
         else:
             if buckets.get(name).is_exact:
-                # All replicas give their records up before any replica begins anew.
+                # All replicas must drop their records before any replica starts afresh.
                 buckets.set_properties(name, replace(buckets.get(name).properties, consistent=False), stamp())
-            if any(one.has_records for one in (await self._tell(name, own)).values()):
+            if any(reply.has_records for reply in (await self._tell(name, conversion)).values()):
                 await self._flusher.flush_paused(name)
-            buckets.remove(name, stamp(), **facts)
-        await self._tell(name, own)
+            buckets.remove(name, stamp(), **metadata)
+        await self._tell(name, conversion)
 
-    async def _end(self, name: bytes, own: Conversion) -> None:
-        if own.is_switching:
-            # A member that misses the switch is sealed, so the others can go on without it.
+    async def _end(self, name: bytes, conversion: Conversion) -> None:
+        if conversion.is_switching:
+            # A member that misses the switch is sealed and runs no commands, so the others can continue.
             await self._announce(name)
-        if self._record(name) == own:
-            self._advance(name, own, ConversionPhase.OVER)
+        if self._record(name) == conversion:
+            self._advance(name, conversion, ConversionPhase.OVER)
         await self._announce(name)
 
     async def _remove_spare(self, spare: bytes) -> None:
         await self._flusher.flush_paused(spare)
         self._buckets.remove(spare, self._store.stamp_above(0))
 
-    # Agreement.
+    # Agreement between the members.
 
     def _record(self, name: bytes) -> Conversion:
-        known = self._buckets.get(name).conversion
-        assert known is not None, "the bucket was never converted"
-        return known
+        conversion = self._buckets.get(name).conversion
+        assert conversion is not None, "the bucket was never converted"
+        return conversion
 
     def _dispensable(self, name: bytes, *, removes: bool) -> tuple[NodeId, ...]:
-        """The members that are down, if a change without a copy can do without them; otherwise none."""
+        """Return the members that are down, if a change without a copy can do without them; else ``()``."""
         members, bucket = self._members, self._buckets.get(name)
         absent = tuple(sorted(members.absent()))
         if not absent or not members.view.layout.is_settled or not members.has_level(levels.ABSENCES):
@@ -491,31 +524,33 @@ class Conversions(Feature):
         return absent if removes or down < quorum_sizes_of(bucket.properties, None, targets.n).write else ()
 
     def _require_all_members(self, but: tuple[NodeId, ...] = ()) -> set[NodeId]:
-        """All members, because each of them may have clients. Raises ``Unavailable`` if one is down."""
+        """Return all members except ``but``, as any may have clients. ``Unavailable`` if one is down."""
         members = self._members.present().difference(but) | {self._me}
         if down := sorted(node for node in members if node != self._me and not self._is_up(node)):
             advice = absence_advice(down, self._members.view.layout.names)
             raise Unavailable(f"all nodes must take part, and {', '.join(down)} cannot be reached: {advice}")
         return members
 
-    def _check_own(self, name: bytes, own: Conversion) -> None:
-        if self._record(name) != own:
+    def _check_own(self, name: bytes, conversion: Conversion) -> None:
+        if self._record(name) != conversion:
             raise Unavailable(_CALLED_OFF)
 
-    def _advance(self, name: bytes, own: Conversion, phase: ConversionPhase, **fields: Any) -> Conversion:
-        self._check_own(name, own)
-        own = replace(own, phase=phase, **fields)
-        self._buckets.convert(name, own)
-        return own
+    def _advance(
+        self, name: bytes, conversion: Conversion, phase: ConversionPhase, **fields: Any
+    ) -> Conversion:
+        self._check_own(name, conversion)
+        conversion = replace(conversion, phase=phase, **fields)
+        self._buckets.convert(name, conversion)
+        return conversion
 
-    async def _tell(self, name: bytes, own: Conversion) -> dict[NodeId, PauseReply]:
-        """Have all members agree to a phase."""
-        replies = await self._pauses.tell(name, self._require_all_members(own.absent))
-        self._check_own(name, own)
+    async def _tell(self, name: bytes, conversion: Conversion) -> dict[NodeId, PauseReply]:
+        """Have all members confirm a phase. Raises ``Unavailable`` if one is down or has cancelled."""
+        replies = await self._pauses.tell(name, self._require_all_members(conversion.absent))
+        self._check_own(name, conversion)
         return replies
 
     async def _announce(self, name: bytes) -> None:
-        """Tell the phase to the nodes that are up. Gossip tells any node that does not answer."""
+        """Send the phase to the nodes that are up. Gossip reaches any node that does not reply."""
         nodes = [
             node for node in self._members.present() | {self._me} if node == self._me or self._is_up(node)
         ]

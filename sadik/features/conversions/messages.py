@@ -13,27 +13,28 @@ class Action(IntEnum):
     """A step that the driver asks of each member. The next step begins when all members have answered."""
 
     STAGE = 0
-    """Make room for the copy, and note each record that changes from now on."""
+    """Allocate a storage space for the copy, and track every record that changes from now on."""
     COPY = 1
-    """Send and compare the pages. The reply comes at their end, or with the progress after a short time."""
+    """Send and verify the pages. The reply comes at their end, or with the progress after a short time."""
     CATCH_UP = 2
-    """Send the changed records, and sync."""
+    """Send the changed records, and fsync."""
     SEAL = 3
-    """Run no more commands on the bucket, and bring the changed records to their senders."""
+    """Run no more commands on the bucket, and push the changed records to their partitions' senders."""
     FINISH = 4
     """Send the last changed records."""
     PREPARE = 5
-    """Have the copy on disk, and keep it until the driver has decided."""
+    """Make the copy durable, and keep it until the driver has decided."""
     CANCEL = 6
-    """For the driver, from the node of an operator: call the conversion off."""
+    """Cancel the conversion. The operator's node sends this step to the driver."""
 
 
 class Step(Packed, frozen=True, tag=0):
     """A step of the driver.
 
     Attributes:
-        layout, floor: The mark of the layout and the floor of the source. All members must have these.
-        stamp: For PREPARE, the greatest stamp in the copy.
+        layout, floor: ``Layout.mark`` and the source bucket's flush timestamp, which must match on all
+            members.
+        stamp: For PREPARE, the greatest timestamp in the copy.
     """
 
     action: Action
@@ -43,10 +44,10 @@ class Step(Packed, frozen=True, tag=0):
 
 
 class Records(Packed, frozen=True, tag=1):
-    """Version sets that replace those of the staged copy, and digests that leave it.
+    """Version sets that replace those of the staged copy, and digests to remove from it.
 
     Attributes:
-        is_paced: The receiver may rest before its reply, because no client waits for it.
+        is_paced: The receiver may throttle its reply, because no client waits for it.
     """
 
     packet: bytes
@@ -91,7 +92,7 @@ Order = Step | Records | Check | Fetch
 
 
 class ConvertRequest(Packed, frozen=True):
-    """An order for the conversion with this ``stamp``."""
+    """A request that belongs to the conversion identified by ``stamp``."""
 
     bucket: BucketName
     stamp: Unsigned
@@ -104,7 +105,7 @@ class ConvertReply(Packed, frozen=True, omit_defaults=True):
     Attributes:
         sent, checked: The records that the member has sent in pages, and those that it has compared.
         is_copied: The member has sent and compared all of its pages.
-        stamp: The greatest stamp that the member knows in the copy.
+        stamp: The greatest timestamp that the member knows of in the copy.
         packet, last: For ``Fetch``, as in ``CopyPage``.
         differing: For ``Check``, the number of the first record that differs.
     """

@@ -1,11 +1,11 @@
-"""A replica's work on the copy of a bucket, while clients write.
+"""Streams a bucket's records to its staged copy while clients write. ``participant.py`` drives it.
 
-The first replica of a partition is its *sender*. It sends its pages to the new replicas of their keys, and
-follows with each record that is written or removed meanwhile. A link keeps the order of messages, so all new
-replicas end with the very records of the sender. A second pass compares the pages with their copies.
+The first replica of a partition is its *sender*. It sends its records in pages to the new replicas of their
+keys, followed by each record that is written or removed meanwhile. Messages on a link stay in order, so all
+new replicas end up with exactly the sender's records. A second pass verifies the pages against their copies.
 
-A replica of a plain bucket may lack writes. So the sender merges each page of another replica that differs
-from its own, and the other replicas bring it the records that change there.
+A replica of an eventually consistent bucket may lack writes. So the sender also merges each page of another
+replica that differs from its own, and the other replicas push it the records that change there.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ from sadik.storage.engine import DIGEST_BYTES, PackedScan
 PAGE_KEYS: Final = 2048
 PAGE_BYTES: Final = 1 << 19
 SHARE_MIN: Final = 0.25
-"""The least share of time for pages. Each write costs more until they are done, so rests save little."""
+"""The minimum share of time for pages. Writes cost more until they are done, so throttling saves little."""
 _CALLS_MAX: Final = 32
 _BYTES_MAX: Final = 4 << 20
 """The sender waits while more calls than ``_CALLS_MAX``, or more bytes than this, have no reply."""
 _GATHER_S: Final = 0.02
-"""Changed records gather for this long, so that a busy key is sent once."""
+"""Changed records accumulate for this long, so that a hot key is sent once."""
 _KEY_BYTES_SHOWN: Final = 100
 
 Ranges = list[tuple[bytes, bytes]]
 
 
 class _Window:
-    """Calls that are under way. They begin in the order in which they were added."""
+    """A window of calls in flight. They start in the order in which they were added."""
 
     def __init__(self) -> None:
         self._calls: deque[tuple[asyncio.Task[object], int]] = deque()
@@ -60,7 +60,7 @@ class _Window:
         self._calls.append((asyncio.get_running_loop().create_task(call), size))
 
     async def wait(self, calls_max: int = 0) -> None:
-        """Return once few calls are left, by default none. Raises the error of a call."""
+        """Wait until at most ``calls_max`` calls and ``_BYTES_MAX`` bytes are left. Raises a call's error."""
         calls = self._calls
         while len(calls) > calls_max or sum([size for _, size in calls]) > _BYTES_MAX:
             await calls[0][0]
@@ -72,16 +72,16 @@ class _Window:
 
 
 class CopySender:
-    """Sends this node's records of a bucket to the staged copy, or to their sender.
+    """Sends this node's records of a bucket to the staged copy, or to their partition's sender.
 
     Args:
-        target: The bucket as it will be.
-        call: Gives an order to a node, which may be this one.
+        target: The bucket as it will be after the conversion.
+        call: Sends a CONVERT request to a node, which may be this one.
 
     Attributes:
-        partitions: The partitions of the source that this node sends.
-        sent, checked: The records in the pages that are sent, and in those that are compared.
-        stamp: The greatest stamp that the new replicas have reported.
+        partitions: The partitions of the source for which this node is the sender.
+        sent, checked: The number of records in the pages sent so far, and in those verified.
+        stamp: The greatest timestamp that the new replicas have reported.
     """
 
     def __init__(
@@ -97,15 +97,15 @@ class CopySender:
     ) -> None:
         self._source, self._target = source, target
         self._view, self._store, self._peers, self._pace, self._call = view, store, peers, pace, call
-        self._old, self._new = (view.targets(one.properties.n).primaries for one in (source, target))
+        self._old, self._new = (view.targets(bucket.properties.n).primaries for bucket in (source, target))
         self._used = (
             [source.properties.partition or 0] if source.properties.together else range(len(self._old))
         )
-        self.partitions = [one for one in self._used if self._old[one, 0] == view.me]
+        self.partitions = [partition for partition in self._used if self._old[partition, 0] == view.me]
         self.sent = self.checked = self.stamp = 0
         self._loses_siblings = target.is_exact and not source.is_exact
         self._resolve = partial(store.buckets.resolvers.resolve_or_none, source)
-        # Both passes must choose the same sibling, so they go by one time.
+        # Both passes must choose the same sibling, so they use the same time for expiry.
         self._now_ms = store.clock.wall_ms()
         # By digest, the names of the changed records that are not sent yet.
         self._changed: dict[bytes, bytes] = {}
@@ -158,7 +158,7 @@ class CopySender:
     # Pages.
 
     def page_for(self, fetch: Fetch) -> ConvertReply:
-        """Answer the sender of a partition. The limits leave room for more garbage than it has met."""
+        """Serve the ``Fetch`` of a partition's sender. The larger page allows for more garbage here."""
         page = self._read(fetch.ranges, 4)
         is_known = not page.last and _hash_of(page) == fetch.known
         return ConvertReply(packet=b"" if is_known else packets.join_sets([page], EXCHANGE), last=page.last)
@@ -167,7 +167,9 @@ class CopySender:
         if not self._source.is_exact:
             # A former replica may have the only copy of a write, until its cleanup has handed that over.
             is_foreign = (self._old != self._view.me).all(axis=1)
-            await self._walk([one for one in self._used if is_foreign[one]], self._note_page)
+            await self._walk(
+                [partition for partition in self._used if is_foreign[partition]], self._note_page
+            )
         groups: dict[frozenset[int], list[int]] = {}
         for partition in self.partitions:
             groups.setdefault(frozenset(self._old[partition].tolist()), []).append(partition)
@@ -177,7 +179,7 @@ class CopySender:
         await self._page_calls.wait()
 
     async def _walk(self, partitions: Sequence[int], take: Callable[[PackedScan, Ranges], int]) -> None:
-        """Give ``take`` each page of some partitions with its ranges. It returns the bytes that it sends."""
+        """Pass each page of some partitions and its ranges to ``take``, which returns the bytes sent."""
         ranges = list(partition_ranges(partitions, self._view.partition_bits)) if partitions else []
         now_ns = self._store.clock.monotonic_ns
         while ranges:
@@ -219,7 +221,7 @@ class CopySender:
         return pages.size_of(page)
 
     async def _merge_from(self, node: NodeId, fetch: Fetch) -> None:
-        """Merge another replica's records of some ranges. Those that are news count as changed."""
+        """Merge another replica's records of some ranges. The new ones are tracked as changed records."""
         while fetch.ranges:
             reply = await self._call(node, fetch)
             if reply.last and reply.last <= fetch.ranges[0][0]:
@@ -257,17 +259,19 @@ class CopySender:
             await asyncio.sleep(_GATHER_S)
 
     async def _send_changes(self) -> None:
-        """Send each record that has changed so far, as it is when its turn comes."""
+        """Send each record that has changed so far, in the state that it has when it is read for sending."""
         digests, at = list(self._changed), 0
         while at < len(digests):
-            found = self._store.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
-            some, at = digests[at : at + len(found)], at + len(found)
-            senders = self._old[self._view.partitions_of(len(some), b"".join(some)), 0].tolist()
+            version_sets = self._store.sets(digests[at : at + PAGE_KEYS], PAGE_BYTES)
+            page_digests, at = digests[at : at + len(version_sets)], at + len(version_sets)
+            senders = self._old[
+                self._view.partitions_of(len(page_digests), b"".join(page_digests)), 0
+            ].tolist()
             shares: dict[int, list[Item]] = {number: [] for number in senders}
-            for number, place, stored in zip(senders, some, found, strict=True):
+            for number, record_digest, stored in zip(senders, page_digests, version_sets, strict=True):
                 if stored is None:
                     raise self._unreadable()
-                shares[number].append((place, self._changed.pop(place), stored))
+                shares[number].append((record_digest, self._changed.pop(record_digest), stored))
             if own := shares.pop(self._view.me, None):
                 self._send_items(own)
             for number, items in () if self._source.is_exact else shares.items():
@@ -282,14 +286,16 @@ class CopySender:
 
     def _send_items(self, items: list[Item]) -> None:
         if self._loses_siblings:
-            floor = self._source.floor
-            items = [(*item[:2], in_exact_form(item, floor, self._now_ms, self._resolve)) for item in items]
+            flushed_at = self._source.floor
+            items = [
+                (*item[:2], in_exact_form(item, flushed_at, self._now_ms, self._resolve)) for item in items
+            ]
         self._send(self._placed(pages.page_of([item for item in items if item[2]])), self._change_calls)
         gone = self._placed(pages.page_of([item for item in items if not item[2]]))
         for node, index in self._shares(gone):
             self._change_calls.add(self._save(node, Records(b"", _digests_at(gone, index))))
 
-    # The way to the new replicas.
+    # Sending to the new replicas.
 
     def _converted(self, page: PackedScan) -> PackedScan:
         if self._loses_siblings:
@@ -300,7 +306,9 @@ class CopySender:
         old, new = self._source.prefix, self._target.prefix
         if old != new:
             # The source is a spare bucket.
-            page = pages.page_of([(one[0], new + one[1][len(old) :], one[2]) for one in pages.items_of(page)])
+            page = pages.page_of(
+                [(record[0], new + record[1][len(old) :], record[2]) for record in pages.items_of(page)]
+            )
         return pages.placed_in(self._target, page)
 
     def _shares(self, page: PackedScan) -> Iterator[tuple[NodeId, NDArray[np.int32]]]:
@@ -337,6 +345,6 @@ def _digests_at(page: PackedScan, index: NDArray[np.int32]) -> bytes:
 
 
 def _drop(task: asyncio.Task[Any]) -> None:
-    """Cancel a task whose result nobody needs any more."""
+    """Cancel a task whose result is no longer needed, or discard its exception."""
     if not task.cancel() and not task.cancelled():
         task.exception()
