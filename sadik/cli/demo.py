@@ -1,11 +1,12 @@
 """``sadik demo``: a local cluster in one command, in the foreground.
 
-One ``sadik-node`` process per node, fully described by its arguments, so that each can also be started by
-hand. Node i has RESP on base + 10 i, HTTP one above, its peers' port two above, and its port for clients of
-Redis Cluster three above. Its log is a file beside its directory.
+The demo starts one ``sadik-node`` process per node, configured only by its arguments, so that each can also
+be started by hand. Node i listens for RESP on base + 10 i, for HTTP on the next port, for peers on the one
+after that, and for Redis Cluster clients on the fourth. Its log is a file beside its directory.
 
-A node's death is reported, but the node is not restarted: the demo shows that the others go on. SIGINT,
-SIGTERM and SIGHUP stop all nodes. The system kills them if this process dies in another way.
+A node's death is reported, but the node is not restarted: the demo shows that the other nodes keep serving.
+SIGINT, SIGTERM and SIGHUP stop all nodes. The operating system kills them if this process dies in another
+way.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ STRIDE: Final = 10
 PORTS: Final = 4
 """The number of ports of each node."""
 _CLUSTER: Final = 3
-"""The offset of the port for clients of Redis Cluster."""
+"""The offset of the port for Redis Cluster clients."""
 NODES_MAX: Final = 32
 QUORUM_NODES: Final = 3
 """The smallest cluster that keeps a majority after the loss of one node."""
@@ -78,8 +79,8 @@ class DemoNode:
 
     Attributes:
         number: The node's index, from 0.
-        has_cluster_port: It listens for clients of Redis Cluster.
-        ready: It answers.
+        has_cluster_port: The node listens for Redis Cluster clients.
+        ready: The node has answered a health check.
         log_began: The offset in the log file at which this run begins.
         code: The return code of the process; None while it runs.
     """
@@ -212,7 +213,7 @@ class Demo:
     def _check_ports(self) -> None:
         """Raise DemoError if a port is taken. The new nodes could join another cluster that listens there.
 
-        A node can do without its port for clients of Redis Cluster.
+        The port for Redis Cluster clients is optional: if it is taken, the node starts without it.
         """
         for node in self.nodes:
             for offset in range(PORTS):
@@ -236,7 +237,7 @@ class Demo:
                 environment=self.environment,
                 # Ctrl-C reaches this process only, which then stops all nodes in the same way.
                 start_new_session=True,
-                # A killed node loses no acknowledged write, because the system has them all.
+                # A killed node loses no acknowledged write, because all are in the OS page cache.
                 preexec_fn=EndWithParent(),
             )
         except OSError as error:
@@ -277,9 +278,9 @@ class Demo:
         )
         if self._stop_signals:
             return
-        if (fallen := self._first_dead()) is not None:
-            said = f": {last}" if (last := launcher.last_line(fallen.log, fallen.log_began)) else ""
-            raise DemoError(f"node {fallen.name} did not start ({_exit_text(fallen.code)}){said}")
+        if (dead := self._first_dead()) is not None:
+            reason = f": {last}" if (last := launcher.last_line(dead.log, dead.log_began)) else ""
+            raise DemoError(f"node {dead.name} did not start ({_exit_text(dead.code)}){reason}")
         if not up:
             late = ", ".join(node.name for node in self.nodes if not node.ready)
             raise DemoError(f"{late} did not answer within {READY_TIMEOUT_S:.0f} s; see {self._logs()}")
@@ -309,8 +310,8 @@ class Demo:
         remote = self._remote(self.nodes[0])
         layout = await asyncio.to_thread(remote.get, "/v1/layout")
         names = [node.name for node in self.nodes]
-        held = {item["node"] for item in layout["nodes"]}
-        missing = [name for name in names if name not in held]
+        in_layout = {item["node"] for item in layout["nodes"]}
+        missing = [name for name in names if name not in in_layout]
         notes: list[str] = []
         if missing and layout["version"] == 1:
             await self._wait_for_members(remote, names)
@@ -334,7 +335,7 @@ class Demo:
         raise DemoError(f"not all nodes have met within {FORM_TIMEOUT_S:.0f} s")
 
     def _addressed(self, note: str) -> str:
-        """Make the commands in a note go to the demo, whichever cluster SADIK_NODE names."""
+        """Add connection options to the commands in a note, so that they ignore SADIK_NODE."""
         given = {"node": str(self.nodes[0].address(1)), "tls-ca": self._ca, "secret-file": self._secret_file}
         return with_options(
             note, "".join(f" --{flag} {quoted(value)}" for flag, value in given.items() if value)
@@ -369,8 +370,10 @@ class Demo:
         if ports := [str(node.address(_CLUSTER)) for node in self.nodes if node.has_cluster_port]:
             self._out.print(f"Clients of Redis Cluster: {', '.join(ports[:QUORUM_NODES])}")
         if self.sites > 1:
-            places = ", ".join(f"{node.name} at {self._site_of(node)}" for node in self.nodes)
-            self._out.print(f"Sites are {self.far_ms} ms apart, and the dashboard can cut them off: {places}")
+            placement = ", ".join(f"{node.name} at {self._site_of(node)}" for node in self.nodes)
+            self._out.print(
+                f"Sites are {self.far_ms} ms apart, and the dashboard can cut them off: {placement}"
+            )
         self._out.print(f"Logs: {self._logs()}. Ctrl-C stops all nodes.")
         self._out.print(f"Dashboard: {http}://{first.address(1)}/")
         # A program that reads the output through a pipe waits for these lines.
@@ -404,9 +407,9 @@ class Demo:
             node.process.terminate()
             # A suspended process handles SIGTERM only after SIGCONT.
             node.process.send_signal(signal.SIGCONT)
-        asked = self._stop_signals
+        signals_before = self._stop_signals
         await self._wait_until(
-            lambda: not self._running() or self._stop_signals > max(asked, 1), STOP_TIMEOUT_S
+            lambda: not self._running() or self._stop_signals > max(signals_before, 1), STOP_TIMEOUT_S
         )
         for node in self._running():
             assert node.process is not None
@@ -455,9 +458,9 @@ def make_certificate(directory: str) -> str:
     command += ["-addext", "keyUsage=critical,digitalSignature,keyCertSign"]
     try:
         os.makedirs(directory, exist_ok=True)
-        made = subprocess.run(command, capture_output=True, check=True)
+        result = subprocess.run(command, capture_output=True, check=True)
         with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-            file.write(made.stdout)
+            file.write(result.stdout)
     except subprocess.CalledProcessError as error:
         raise DemoError(
             f"openssl could not make a certificate: {error.stderr.decode(errors='replace')}"

@@ -61,7 +61,7 @@ class _PeekedPipe(io.RawIOBase):
 
 @contextmanager
 def opened_input(name: str) -> Iterator[tuple[bytes, IO[bytes]]]:
-    """The first bytes of a file or of standard input, and all of its bytes. Both are unpacked.
+    """Open a file or standard input. Yields its first bytes and the whole stream, both gunzipped.
 
     Raises:
         InvalidRequest: An import does not take this kind of file, or gzip finds damage.
@@ -91,7 +91,7 @@ def opened_output(name: str, *, seeks: bool) -> Iterator[IO[bytes]]:
     """A file that gets its name only when it is complete and on disk, or standard output for ``-``.
 
     Args:
-        seeks: The writer goes back in the file. So a pipe gets all bytes at the end.
+        seeks: The writer seeks in the file, so output for a pipe is buffered in a temporary file.
     """
     if name == "-":
         yield from _piped(sys.stdout.buffer, seeks)

@@ -1,4 +1,4 @@
-"""A table as wide as its terminal: nothing in it is cut, and no address is broken over two lines."""
+"""A table that fits the terminal's width without truncating cells or wrapping addresses."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ class FittingTable(Table):
     """A table that drops columns if it is too wide. If that is not enough, it prints its rows as a list.
 
     Args:
-        spare: Headers of the columns that may go, the first one first. Without any, cells are broken between
-            words, as suits prose.
+        spare: Headers of the columns that may be dropped, in the order of dropping. If there are none, cells
+            wrap between words instead, which suits prose.
     """
 
     def __init__(self, *columns: str, spare: Sequence[str] = ()) -> None:
@@ -34,15 +34,15 @@ class FittingTable(Table):
             yield from super().__rich_console__(console, options)
             return
         fitting: FittingTable = self
-        gone: list[str] = []
+        dropped: list[str] = []
         for name in self._spare:
             if fitting._fits(console, options):
                 break
             fitting = fitting._without(name)
-            gone.append(name)
+            dropped.append(name)
         if fitting._fits(console, options):
             yield from Table.__rich_console__(fitting, console, options)
-            if named := [name for name in gone if name]:
+            if named := [name for name in dropped if name]:
                 yield Text(f"left out: {', '.join(named)} (--wide shows all)", style="dim")
         else:
             yield from self._as_list(options.max_width)

@@ -1,4 +1,8 @@
-"""Reads a file of JSON Lines for an import, and cuts it into request bodies between two keys."""
+"""Reads JSON Lines for ``sadik import``, and groups them into request bodies.
+
+A large collection spans several consecutive lines. A body ends only between two keys, so all of these lines
+go into the same body.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ _HINTS: Final = {
 
 
 class _LineHead(msgspec.Struct, gc=False):
-    """The fields that name a line's key, and those that show that it is no collection."""
+    """The fields of a line that identify its key, and those that show it is not a collection."""
 
     bucket: str = ""
     key: str | None = None

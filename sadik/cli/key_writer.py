@@ -1,7 +1,8 @@
 """Writes whole keys into the cluster as lines of JSON, for imports from Redis and from backups.
 
-All lines of a key travel in one body, and the first one has ``replace``. So the node replaces each key as a
-whole, and a request or a whole import may be repeated. Some requests are in flight while the next is built.
+All lines of a key are sent in one request body, and the first line sets ``replace``. The node therefore
+replaces each key as a whole, which makes a request and a whole import idempotent. Up to
+``_REQUESTS_IN_FLIGHT`` requests run in threads while the next one is built.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class KeyWriter:
     """Sends the keys of one import, and reports its result.
 
     Args:
-        position: Gives the part of the source that is read, from 0 to 1.
+        position: Returns the fraction of the source that has been read, from 0 to 1.
     Attributes:
         expired: The keys that the source has skipped, because they have expired.
         siblings_dropped: The siblings that the source has left out, because the target cannot keep them.
@@ -188,7 +189,7 @@ class KeyWriter:
             self._wait(_REQUESTS_IN_FLIGHT - 1)
             sent = replace(request, refused={})
             request.lines, request.keys, request.size, request.key_count = [], [], 0, 0
-            # A remote changes its address when a node is down, so each thread has its own.
+            # A ``Remote`` switches its address when a node is down, so each thread needs its own copy.
             remote = copy(self._session.remote)
             self._in_flight.append(self._runner.get_loop().run_in_executor(None, sent.send, remote))
 
@@ -202,10 +203,10 @@ class KeyWriter:
             self.show_progress()
 
     def _note_left_out(self) -> None:
-        for one in self._left_out[:_SHOWN_MAX]:
-            database = f" of database {one['database']}" if "database" in one else ""
-            key = f"key {one['key']}{database}: " if "key" in one else ""
-            self._session.note(f"left out: {key}{tables.printable(one['detail'].encode())}", "red")
+        for skipped in self._left_out[:_SHOWN_MAX]:
+            database = f" of database {skipped['database']}" if "database" in skipped else ""
+            key = f"key {skipped['key']}{database}: " if "key" in skipped else ""
+            self._session.note(f"left out: {key}{tables.printable(skipped['detail'].encode())}", "red")
         if (more := self.left_out_count - _SHOWN_MAX) > 0:
             self._session.note(f"left out: {more:,} more; --json names up to {_NAMED_MAX:,}", "red")
 

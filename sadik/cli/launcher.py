@@ -49,7 +49,7 @@ def start(
         more: Further arguments of ``subprocess.Popen``.
 
     Returns:
-        The process, and the place in the file at which its log begins.
+        The process, and the offset in the log file at which its output begins.
 
     Raises:
         OSError: The file cannot be written, or the program cannot be started.
@@ -58,7 +58,7 @@ def start(
         name: text for name, text in environment.items() if not name.startswith("SADIK_") or name == _KERNELS
     }
     with open(log, "ab") as file:
-        began = file.tell()
+        log_offset = file.tell()
         process = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -67,11 +67,11 @@ def start(
             env=variables,
             **more,
         )
-    return process, began
+    return process, log_offset
 
 
 def last_line(log: str | os.PathLike[str], began: int = 0) -> str:
-    """The last line of a log since ``began``, which mostly says why the node has ended; or empty."""
+    """The last log line after offset ``began``, or "". It usually says why the node exited."""
     with open(log, "rb") as file:
         size = file.seek(0, os.SEEK_END)
         file.seek(max(began, size - _LAST_BYTES))
@@ -82,7 +82,7 @@ def join(remote: Remote, names: Sequence[str]) -> str:
     """Bring members into the layout by one commit.
 
     Returns:
-        The reason why the layout cannot have them, or empty. The planned changes are dropped then.
+        "" on success. Otherwise the reason why the plan was refused; the staged changes are then discarded.
     """
     plan: Document = {}
     for name in names:

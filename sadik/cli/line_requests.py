@@ -1,4 +1,7 @@
-"""The requests of exports and imports. They are idempotent, so ``Remote`` retries them."""
+"""The HTTP requests of exports and imports (``/v1/lines``).
+
+They are idempotent, so ``Remote`` retries them.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ def _requested_pages(remote: Remote, bucket: bytes) -> Iterator[bytes]:
         except RemoteError as error:
             if cursor != _START or error.status != HTTPStatus.BAD_REQUEST:
                 raise
-            # An earlier version ends no page within a key.
+            # Older nodes reject this cursor, because they never end a page within a key.
             cursor = "0"
             continue
         before, order = order, answer.headers.get(ORDER_HEADER.lower(), order)
@@ -104,7 +107,7 @@ def _upload(remote: Remote, bucket: bytes, pieces: Iterable[bytes]) -> Document:
     except BaseException as error:
         if "takes no parameters" in str(error) and isinstance(error, RemoteError):
             raise reworded(error, f"{remote.address} has an older version: upgrade it") from None
-        # Without an answer the node may still be reading the parts. They expire afterwards.
+        # If the last part got no response, the node may still be importing, so the upload is left to expire.
         if not is_importing or (isinstance(error, RemoteError) and not error.maybe_applied):
             with suppress(RemoteError):
                 remote.ask("DELETE", _path(bucket), query=upload)

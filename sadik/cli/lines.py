@@ -1,4 +1,8 @@
-"""``sadik export`` and ``sadik import``: keys with all that they hold, as lines of JSON or for Redis."""
+"""``sadik export`` and ``sadik import``: transfer keys as JSON Lines or in Redis formats.
+
+This module parses the options and picks the source or format. ``sadik.cli.redis`` handles Redis, and
+``backup_import.py`` handles backups.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +46,9 @@ def _server_version(
 ) -> ServerVersion | None:
     if text is None:
         return None
-    if (found := re.fullmatch(r"(\d{1,4})\.(\d{1,4})(\.\d+)?", text)) is None:
+    if (version := re.fullmatch(r"(\d{1,4})\.(\d{1,4})(\.\d+)?", text)) is None:
         raise click.BadParameter(f"{text!r} is no version such as 7.2")
-    return int(found[1]), int(found[2])
+    return int(version[1]), int(version[2])
 
 
 @click.command(cls=RemoteCommand, short_help="Export buckets as JSON Lines, RDB or Redis commands.")
@@ -116,7 +120,7 @@ def export(
 
 
 def _write_lines(session: CliSession, bucket: bytes, file: IO[bytes]) -> int:
-    """Write all lines of a bucket. Returns their bytes."""
+    """Write all lines of a bucket. Returns the number of bytes written."""
     return sum(map(file.write, pages_of(session.remote, bucket)))
 
 

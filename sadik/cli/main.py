@@ -52,12 +52,12 @@ _MODULES: Final = {
 
 
 class _Program(click.Group):
-    """A group whose help lists its commands in the order of a first tour."""
+    """The top-level command group, whose help lists the commands in the order of a tutorial."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         names = list(self.commands)
-        place = names.index("bucket")
-        return [*names[:place], *_MODULES, *names[place:]]
+        index = names.index("bucket")
+        return [*names[:index], *_MODULES, *names[index:]]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _MODULES:

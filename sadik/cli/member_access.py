@@ -1,9 +1,4 @@
-"""Finds the way to each member for a backup or a restore.
-
-The members' own addresses are used if all of them lead to the right nodes, because that spreads the load and
-works with older nodes. Otherwise, as from outside of Kubernetes, all requests go to ``--node``, and name the
-member that they are meant for (``features/backups/relay.py``).
-"""
+"""Decides how a backup or restore reaches each member: directly, or relayed by another node."""
 
 from __future__ import annotations
 
@@ -38,8 +33,12 @@ class MemberAccess:
 
     def entrances(self) -> list[Remote]:
         """A remote for each address, for requests that any node can serve."""
-        found = {address: one for one in self.remotes.values() for address in (one.address, *one.others)}
-        return [remote.at(address) for address, remote in found.items()]
+        by_address = {
+            address: remote
+            for remote in self.remotes.values()
+            for address in (remote.address, *remote.others)
+        }
+        return [remote.at(address) for address, remote in by_address.items()]
 
     @contextmanager
     def explaining_errors(self) -> Iterator[None]:
@@ -57,21 +56,26 @@ class MemberAccess:
 
 
 def access_to(session: CliSession, members: Parts, cluster_id: str) -> MemberAccess:
-    """Try the addresses of some nodes or processes, up to the first one that fails."""
+    """Use the members' own addresses, or fall back to relaying if any of them fails."""
     try:
         remotes = session.everybody(members)
-        obstacle = next(filter(None, (_mistaken(*one, cluster_id) for one in remotes.items())), "")
+        obstacle = next(
+            filter(None, (_mistaken(*named_remote, cluster_id) for named_remote in remotes.items())), ""
+        )
     except RemoteError as error:
         obstacle = str(error)
     if not obstacle:
         return MemberAccess(remotes)
-    # A node has no link to a member that it suspects.
+    # A node cannot relay to a member that it suspects, because it has no connection to it.
     alive = [member["node"] for member in members if member["state"] == "alive"]
     return MemberAccess(dict.fromkeys(alive, session.remote), obstacle, is_relayed=len(members) > 1)
 
 
 def _mistaken(member: str, remote: Remote, cluster_id: str) -> str:
-    """Describe an address at which another node answers, as a forwarded port may. Raises RemoteError."""
+    """Return an error text if a different node answers at the member's address, and "" otherwise.
+
+    A forwarded port can cause such a mismatch. Raises RemoteError.
+    """
     status = remote.get("/v1/status")
     if (status.get("cluster_id"), node_of(status.get("node", member))) == (cluster_id, node_of(member)):
         return ""

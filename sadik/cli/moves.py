@@ -1,6 +1,6 @@
-"""``sadik moves``: shows how data moves to a new layout, and waits for the end of the move.
+"""``sadik moves``: shows the progress of rebalancing, and optionally waits until it completes.
 
-The cluster moves the data, so the move goes on if this program ends.
+The nodes do the rebalancing, so it continues if this program exits.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _POLL_S: Final = 1.0
 _LINE_S: Final = 60.0
 """The interval between progress lines if the output is no terminal."""
 _PATIENCE_S: Final = 300.0
-"""The wait is given up if nothing moves for this time. A machine restarts in less."""
+"""The wait ends after this long without progress. A machine restarts in less time."""
 
 _STALL_S: Final = 10.0
 """The reason for a stall is shown after this time without progress."""
@@ -73,10 +73,10 @@ def moves(session: CliSession, watch: bool, rate_max: int | None) -> int:
 
 
 def follow(session: CliSession, version: int | None = None) -> int:
-    """Show the progress of a move until its end. Returns the exit code: 1 if the wait was given up.
+    """Show rebalancing progress until it ends. Returns the exit code: 1 if the wait was given up.
 
     Args:
-        version: The layout version to wait for; None for any move.
+        version: The layout version to wait for; None for any rebalancing.
     """
     try:
         return asyncio.run(_follow(session, version))
@@ -86,15 +86,15 @@ def follow(session: CliSession, version: int | None = None) -> int:
 
 
 async def _follow(session: CliSession, version: int | None) -> int:
-    # Nothing else runs on this loop, so asking may block it.
+    # Nothing else runs on this event loop, so the HTTP requests may block it.
     clock = SystemClock()
     console = people(stderr=True)
     live = None
     if console.is_terminal and not session.as_json:
         live = Live(console=console, auto_refresh=False, transient=True)
     document = session.remote.get("/v1/moves")
-    reason, told = document["waits_for"], ""
-    changed_ns = told_ns = clock.monotonic_ns()
+    reason, reported_reason = document["waits_for"], ""
+    changed_ns = reported_ns = clock.monotonic_ns()
     with live or nullcontext():
         while document["running"] and version in (None, document["version"]):
             now_ns = clock.monotonic_ns()
@@ -105,13 +105,13 @@ async def _follow(session: CliSession, version: int | None) -> int:
                     "red",
                 )
                 return 1
-            if reason and reason != told and now_ns - changed_ns > _STALL_S * 1e9 and live is None:
-                told = reason
+            if reason and reason != reported_reason and now_ns - changed_ns > _STALL_S * 1e9 and live is None:
+                reported_reason = reason
                 session.note(f"waiting: {reason}", "yellow")
             if live is not None:
                 live.update(Group(*tables.moves(document)), refresh=True)
-            elif now_ns - told_ns > _LINE_S * 1e9:
-                told_ns = now_ns
+            elif now_ns - reported_ns > _LINE_S * 1e9:
+                reported_ns = now_ns
                 session.note(tables.moved(document))
             await asyncio.sleep(_POLL_S)
             before = _progress(document)
@@ -121,7 +121,7 @@ async def _follow(session: CliSession, version: int | None) -> int:
             except RemoteError as error:
                 if 400 <= error.status < 500:
                     raise
-                # The asked node may be starting again. The others go on.
+                # The contacted node may be restarting, while the other nodes continue rebalancing.
                 reason = str(error)
             if _progress(document) != before:
                 changed_ns, reason = clock.monotonic_ns(), document["waits_for"]
@@ -134,6 +134,6 @@ async def _follow(session: CliSession, version: int | None) -> int:
 
 
 def _progress(document: Document) -> tuple[object, ...]:
-    """The figures that change as long as data moves."""
+    """The values that change as long as rebalancing makes progress."""
     surplus = sum(node["surplus"] for node in document["nodes"])
     return document["version"], document["step"], document["partitions_done"], document["bytes"], surplus

@@ -1,6 +1,7 @@
-"""``sadik-node``: parses the command line, runs one node, and turns its end into an exit code.
+"""``sadik-node``: parses the command line, runs one node, and maps failures to exit codes.
 
-Whatever goes wrong is one line on standard error and one code, so that a service manager can tell them apart:
+Every failure prints one line on standard error, and has an exit code by which a service manager can tell the
+causes apart:
 
 ==== ==============================================================================
 0    stopped cleanly
@@ -117,7 +118,7 @@ def command() -> click.Command:
     config = click.Option(
         ["--config"], metavar="FILE", help='TOML file with the same names, as in resp = "[::1]:7379".'
     )
-    plain = _NodeCommand(
+    node_command = _NodeCommand(
         name=PROGRAM,
         callback=callback,
         params=[*(_option(setting) for setting in SETTINGS.values()), config],
@@ -133,7 +134,7 @@ def command() -> click.Command:
         "5 cannot bind, 6 storage failed, 1 anything else.",
     )
     version = click.version_option(sadik.__version__, prog_name=PROGRAM, message="%(prog)s %(version)s")
-    return version(plain)
+    return version(node_command)
 
 
 def options_of(arguments: Sequence[str]) -> dict[str, Any]:
@@ -190,9 +191,9 @@ def _describe(error: BaseException) -> str:
         text = str(error)
     elif isinstance(error, socket.gaierror):
         text = f"an address to listen on cannot be resolved: {error.strerror}"
-    elif isinstance(error, OSError) and (found := _BIND_MESSAGE.fullmatch(error.strerror or "")):
-        address = Address(found[1], int(found[2]))
-        text = f"cannot listen on {address}: {found[3]} (see --resp, --http and --peer)"
+    elif isinstance(error, OSError) and (bind_failure := _BIND_MESSAGE.fullmatch(error.strerror or "")):
+        address = Address(bind_failure[1], int(bind_failure[2]))
+        text = f"cannot listen on {address}: {bind_failure[3]} (see --resp, --http and --peer)"
     elif isinstance(error, OSError) and error.strerror:
         text = error.strerror if error.filename is None else f"{error.strerror}: {error.filename}"
     else:

@@ -179,19 +179,19 @@ def from_toml(path: str) -> dict[str, object]:
     for heading, key, raw in _entries(document):
         known = _options_under(heading)
         name = key.replace("-", "_")
-        place = f"{path}, [{heading}]" if heading else path
+        location = f"{path}, [{heading}]" if heading else path
         if name not in known:
-            raise InvalidRequest(f"unknown key {key!r} in {place}{nearest(name, known)}")
+            raise InvalidRequest(f"unknown key {key!r} in {location}{nearest(name, known)}")
         if known[name].name in values:
             raise InvalidRequest(f"key {key!r} stands twice in {path}")
-        values[known[name].name] = _value(known[name], raw, f"{key} in {place}")
+        values[known[name].name] = _value(known[name], raw, f"{key} in {location}")
     return values
 
 
 def _missing_quotes(error: Exception, data: bytes) -> str:
     """A hint about missing quotes, for a TOML line such as ``data = /var/lib/sadik``; or empty."""
-    place = re.search(r"at line (\d+)", str(error))
-    line = text_of(data).split("\n")[int(place[1]) - 1] if place else ""
+    line_match = re.search(r"at line (\d+)", str(error))
+    line = text_of(data).split("\n")[int(line_match[1]) - 1] if line_match else ""
     return "; a value that is no number needs quotes" if re.match(r"\s*[\w-]+\s*=\s*[\w./:~$]", line) else ""
 
 
@@ -205,17 +205,19 @@ def _entries(document: Mapping[str, Any]) -> Iterator[tuple[str, str, Any]]:
 
 
 def _options_under(heading: str) -> Mapping[str, Setting]:
-    """The options that may stand under a TOML heading, by key. Empty for an unknown heading.
+    """The options allowed under a TOML heading, by key. Empty for an unknown heading.
 
-    ``[node]`` may have all of them, the heading of a component its own, also without their prefix: the
-    ``request_timeout_ms`` under ``[http]`` is ``http_request_timeout_ms``.
+    ``[node]`` accepts every option. A component's heading accepts that component's options, with or without
+    their prefix: ``request_timeout_ms`` under ``[http]`` is ``http_request_timeout_ms``.
     """
     if heading in ("", "node", "sadik"):
         return SETTINGS
     own = [
-        one for one in SETTINGS.values() if one.component and heading in (one.component, one.group.lower())
+        setting
+        for setting in SETTINGS.values()
+        if setting.component and heading in (setting.component, setting.group.lower())
     ]
-    return {one.name: one for one in own} | {one.field: one for one in own}
+    return {setting.name: setting for setting in own} | {one.field: one for one in own}
 
 
 def _value(option: Setting, raw: object, origin: str) -> object:

@@ -39,7 +39,7 @@ class KeyProgress:
             self._bar.stop()
 
     def show(self, keys: int, part: float | None = None) -> None:
-        """Tell the number of keys so far, and their part of all if it is known."""
+        """Report the number of keys so far, and the completed fraction ``part`` if it is known."""
         text, now_ns = f"{self._verb}: {counted(keys, 'key')}", SystemClock.monotonic_ns()
         self._bar.update(self._task, description=text, completed=part, total=None if part is None else 1)
         if self._bar.disable and now_ns - self._told_ns >= LINE_INTERVAL_NS:

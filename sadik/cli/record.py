@@ -1,4 +1,4 @@
-"""``sadik record``: the requests that all nodes get, as one trace in a file."""
+"""``sadik record``: traces the requests on every node, and merges them into one CSV file."""
 
 from __future__ import annotations
 
@@ -77,8 +77,8 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
     reached or on Ctrl-C. A FILE ending in .gz is compressed. Use `sadik study replay FILE` to compare quorum
     settings under the recorded workload.
     """
-    order = TraceOrder(
-        # Nobody keeps the salt, so nobody can try keys against the hashes.
+    request = TraceOrder(
+        # The salt is random and never saved, so guessed keys cannot be tested against the hashes.
         SystemEntropy().random_bytes(16).hex(),
         _limit("--time", _TIME, time_text),
         _limit("--bytes", _BYTES, bytes_text),
@@ -89,7 +89,7 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
         members = whole_nodes.processes(session.remote.get("/v1/members")["members"])
         nodes = session.everybody(members)
         if missing := sorted(
-            {one["node"] for one in members if one["state"] in ("suspect", "dead")} - {*nodes}
+            {member["node"] for member in members if member["state"] in ("suspect", "dead")} - {*nodes}
         ):
             session.note(
                 f"the trace has no requests of {', '.join(missing)}, which cannot be reached", "yellow"
@@ -97,18 +97,18 @@ def record(session: CliSession, file: str, time_text: str, bytes_text: str, proc
         with ExitStack() as running:
             sources = {}
             for name, remote in nodes.items():
-                sources[name] = _ProcessTrace(remote, remote.post(_PATH, msgspec.to_builtins(order)))
+                sources[name] = _ProcessTrace(remote, remote.post(_PATH, msgspec.to_builtins(request)))
                 running.callback(sources[name].drop)
             session.note(f"recording for {time_text} at most; Ctrl-C ends it earlier", "dim")
-            ended = _follow(sources, order.bytes_max, interrupted)
-        lines = _merged(list(sources.values()), order.bytes_max)
+            ended = _follow(sources, request.bytes_max, interrupted)
+        lines = _merged(list(sources.values()), request.bytes_max)
         data = b"".join([HEADER, *lines])
         try:
             path.write_bytes(gzip.compress(data, 6) if path.suffix == ".gz" else data)
         except OSError as error:
             raise RemoteError({"code": "ERR", "detail": f"cannot write {path}: {error.strerror}"}) from None
     seconds = (_time_us(lines[-1]) - _time_us(lines[0])) / 1e6 if lines else 0.0
-    spent_ms = {name: one.state["processor_ms"] for name, one in sources.items()}
+    spent_ms = {name: source.state["processor_ms"] for name, source in sources.items()}
     session.show(
         {
             "requests": len(lines),
@@ -153,7 +153,7 @@ def _new_file(path: Path) -> Iterator[None]:
 @contextmanager
 def _interruptions() -> Iterator[list[int]]:
     """Collect the first Ctrl-C or SIGTERM. A second signal ends the command as usual."""
-    came: list[int] = []
+    received: list[int] = []
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
 
     def restore() -> None:
@@ -161,14 +161,14 @@ def _interruptions() -> Iterator[list[int]]:
             signal.signal(number, handler)
 
     def on_signal(number: int, frame: object) -> None:
-        came.append(number)
+        received.append(number)
         restore()
 
     for number, handler in before.items():
         if handler is not signal.SIG_IGN:
             signal.signal(number, on_signal)
     try:
-        yield came
+        yield received
     finally:
         restore()
 
@@ -187,10 +187,10 @@ def _follow(sources: Mapping[str, _ProcessTrace], bytes_max: int, interrupted: S
                 ended = ended or f"an error at {name}, which its log tells"
             elif limit:
                 ended = ended or f"its limit of {limit}"
-        # The last round brings all processes up to the end.
+        # After the trace has ended, one more round fetches the remaining lines of every process.
         if is_last:
             return ended
-        if len(HEADER) + sum(len(one.lines) for one in sources.values()) > bytes_max:
+        if len(HEADER) + sum(len(source.lines) for source in sources.values()) > bytes_max:
             ended = ended or "its limit of bytes"
         if interrupted:
             ended = ended or "a signal"
@@ -199,9 +199,9 @@ def _follow(sources: Mapping[str, _ProcessTrace], bytes_max: int, interrupted: S
 
 
 def _merged(sources: Sequence[_ProcessTrace], bytes_max: int) -> list[bytes]:
-    """The whole lines in order of time, up to the first end of a process's trace, and within the limit."""
-    until_us = min((one.state["until_us"] for one in sources), default=0)
-    lines = [line for one in sources for line in bytes(one.lines).splitlines(keepends=True)]
+    """Merge the complete lines by time, up to the earliest end of any trace and the size limit."""
+    until_us = min((source.state["until_us"] for source in sources), default=0)
+    lines = [line for source in sources for line in bytes(source.lines).splitlines(keepends=True)]
     # The sort is stable, so the commands of one batch keep their order.
     lines = sorted((line for line in lines if line.endswith(b"\n")), key=_time_us)
     left = bytes_max - len(HEADER)

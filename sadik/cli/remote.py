@@ -316,7 +316,10 @@ class Remote:
         return reply
 
     def _may_speak_http(self) -> bool:
-        """Whether a server that closed a connection may be a node: its Redis port closes on a POST, too."""
+        """Probe whether a server that closed the connection speaks HTTP.
+
+        A node's Redis port also closes the connection on a POST, so a GET is needed to tell the two apart.
+        """
         with closing(self._pool.new(self.address)) as connection:
             try:
                 self._exchange(connection, _Request("GET", "/health", {}))
@@ -380,8 +383,8 @@ class Remote:
         if not isinstance(document, dict) or "detail" not in document:
             reason = http.client.responses.get(status, "unknown")
             # A proxy or another server has answered. A node may or may not have seen the request.
-            open_ = status >= 500 and status not in _NOT_UNDERSTOOD and method not in _READS
-            outcome = "unknown" if open_ else "refused"
+            maybe_applied = status >= 500 and status not in _NOT_UNDERSTOOD and method not in _READS
+            outcome = "unknown" if maybe_applied else "refused"
             advice = f", not as a Sadik node does; {_ADDRESS_ADVICE}"
             if status in _PROXY_ADVICE:
                 advice = f": {_PROXY_ADVICE[status]}"
@@ -392,9 +395,9 @@ class Remote:
         if document["code"] == "NOROUTE":
             document["detail"] = f"{self.address} does not know this; is it an older version?"
         if status == 401:
-            doubt = doubt_about_secret(self._secret or b"")
+            secret_problem = doubt_about_secret(self._secret or b"")
             secret = f"user {self._user!r} with this password" if self._user else "this secret"
-            what = f"does not take {secret}" + (f", which {doubt}" if doubt else "")
+            what = f"does not take {secret}" + (f", which {secret_problem}" if secret_problem else "")
             if self._secret is None:
                 what = "wants its secret; give --secret-file"
             document["detail"] = f"{self.address} {what}"
@@ -405,14 +408,14 @@ class Remote:
     ) -> RemoteError:
         reason = getattr(error, "strerror", None) or (str(error) if error is not None else "")
         # The text of a timeout would only repeat the message.
-        told = f": {reason}" if reason and not isinstance(error, TimeoutError) else ""
+        suffix = f": {reason}" if reason and not isinstance(error, TimeoutError) else ""
         if isinstance(error, TimeoutError) and code == "UNREACHABLE":
-            told = ": no answer"
+            suffix = ": no answer"
         if isinstance(error, ConnectionRefusedError):
-            told += _REFUSES_CONNECTIONS
+            suffix += _REFUSES_CONNECTIONS
         if outcome == "unknown":
-            told += "; what was asked may have been done"
-        return RemoteError({"code": code, "detail": f"{self.address} {what}{told}", "outcome": outcome})
+            suffix += "; what was asked may have been done"
+        return RemoteError({"code": code, "detail": f"{self.address} {what}{suffix}", "outcome": outcome})
 
 
 def _is_lost(error: RemoteError) -> bool:

@@ -26,12 +26,15 @@ _OBSTACLES: Final = {
 
 
 def restore_config(remote: Remote, logs: Sequence[Engine], adds_users: bool | None) -> Document:
-    """Restore the merged tables of some logs. Returns a ``RestoredConfig``. Raises SadikError."""
+    """Merge the users and settings of some logs, and send them to a node.
+
+    Returns a ``RestoredConfig`` document. Raises SadikError.
+    """
     users, settings = UserRegistry(MemoryEngine()), stored_settings(logs)
     for log in logs:
         users.merge(UserRegistry(log).export())
-    order = ConfigOrder(users.export(), encode(settings), adds_users)
-    headers, body = {"Content-Type": "application/json"}, msgspec.json.encode(order)
+    request = ConfigOrder(users.export(), encode(settings), adds_users)
+    headers, body = {"Content-Type": "application/json"}, msgspec.json.encode(request)
     try:
         return remote.parsed(
             remote.ask("POST", "/v1/restore/config", headers=headers, body=body, idempotent=True)

@@ -15,7 +15,7 @@ BODY_BYTES_MAX: Final = 1 << 20
 
 
 def halves(packet: bytes, *, is_consistent: bool) -> tuple[bytes, bytes] | None:
-    """Two packets that have the same effect in this order, or None if the packet cannot be split."""
+    """Split a packet into two with the same effect if sent in order. Returns None if impossible."""
     if not is_consistent:
         batch = packets.decode_sets([packet])[0]
         if not (middle := batch.count // 2):

@@ -34,15 +34,15 @@ def encode_line(line: object) -> bytes:
     return _encode(line) + b"\n"
 
 
-def encode_lines(found: RdbKey, now_ms: int) -> list[bytes]:
+def encode_lines(redis_key: RdbKey, now_ms: int) -> list[bytes]:
     """The lines of a key. The first one replaces the key."""
-    head: dict[str, Any] = {"encoding": "base64", "key": found.key}
-    if found.expires_at_ms is not None:
-        head["expires_at_ms"] = found.expires_at_ms
-    if isinstance(found.value, bytes):
-        head["value"] = found.value
+    head: dict[str, Any] = {"encoding": "base64", "key": redis_key.key}
+    if redis_key.expires_at_ms is not None:
+        head["expires_at_ms"] = redis_key.expires_at_ms
+    if isinstance(redis_key.value, bytes):
+        head["value"] = redis_key.value
         return [encode_line(head)]
-    parts = _parts_of(found.value, now_ms)
+    parts = _parts_of(redis_key.value, now_ms)
     return [encode_line(head | part | {"replace": not number}) for number, part in enumerate(parts)]
 
 
@@ -88,7 +88,7 @@ def key_of(
     """The key that the lines of an export describe. ``on_loss`` is called for data that Redis cannot hold."""
     line = lines[0]
     if line.siblings:
-        payloads = [line.raw(one.value) for one in line.siblings]
+        payloads = [line.raw(sibling.value) for sibling in line.siblings]
         if all(map(hyperloglog.is_hyperloglog, payloads)):
             with suppress(CorruptRecord):
                 return RdbKey(
@@ -100,14 +100,14 @@ def key_of(
         if newest.metadata or newest.content_type:
             on_loss(key, "content types and metadata are left out")
         return RdbKey(database, key, line.raw(newest.value), newest.expires_at_ms)
-    elements = {name: value for one in lines for name, value in one.pairs()}
+    elements = {name: value for part in lines for name, value in part.pairs()}
     value: RdbValue
     if line.set is not None:
         value = RdbSet([*elements])
     elif line.sorted_set is not None:
         value = RdbSortedSet({name: float(score) for name, score in elements.items()})
     elif line.hash is not None:
-        times = {one.raw(name): at for one in lines for name, at in one.fields_expire_at_ms.items() if at}
+        times = {part.raw(name): at for part in lines for name, at in part.fields_expire_at_ms.items() if at}
         value = RdbHash(elements, times)
     elif line.elements is not None:
         value = RdbList([*elements.values()])

@@ -1,6 +1,7 @@
-"""``sadik doctor --redis``: the commands, settings and keys of a Redis that Sadik lacks, or treats otherwise.
+"""``sadik doctor --redis``: checks a running Redis server for compatibility with Sadik.
 
-The verdicts come from the tables of commands and settings, so they follow each change of these tables.
+It reports the commands, settings and keys that Sadik does not support or treats differently. The verdicts are
+derived from Sadik's tables of commands and settings, so they stay current when those change.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ _DIFFERENCES: Final[dict[str, Callable[[Command], bool]]] = {
     ),
     "use the write quorum W instead (docs/redis.md#other-commands)": lambda row: row.name.startswith("wait"),
 }
-"""Differences from Redis, each with a test of a command's row. A command gets the first that fits."""
+"""Differences from Redis, each with a predicate on a command table row. The first match applies."""
 
 _COUNTERPARTS: Final[dict[str, tuple[tuple[str, ...], str]]] = {
     "appendfsync": (("everysec", "no"), "start the nodes with --sync always"),
@@ -97,39 +98,39 @@ _IGNORED_SETTINGS: Final = ("lazyfree-", "save")
 def check_redis(url: str, *, as_json: bool, reads_data: bool = True) -> int:
     """Compare a running Redis with Sadik, and print the findings. Returns the exit code."""
     with reporting_errors():
-        server, calls, found = _examine(source := RedisUrl.parse(url))
+        server, calls, diagnoses = _examine(source := RedisUrl.parse(url))
         if reads_data:
-            found += _data_findings(source)
+            diagnoses += _data_findings(source)
     if as_json:
-        findings = [one._asdict() for one in found]
+        findings = [finding._asdict() for finding in diagnoses]
         print(json.dumps({"server": server, "commands": calls, "findings": findings}, indent=2))
     else:
-        _print(server, calls, found)
-    return int(any(one.verdict == "missing" for one in found))
+        _print(server, calls, diagnoses)
+    return int(any(finding.verdict == "missing" for finding in diagnoses))
 
 
 def _examine(url: RedisUrl) -> tuple[str, Counter[str], list[Diagnosis]]:
     """The server's name and version, the calls of each command, and the findings."""
     with closing(RedisSource(url)) as redis:
-        facts, calls = redis.facts(), Counter[str]()
-        for address in redis.primaries() if facts.get("cluster_enabled") == "1" else [url.address]:
+        info, calls = redis.facts(), Counter[str]()
+        for address in redis.primaries() if info.get("cluster_enabled") == "1" else [url.address]:
             with closing(RedisSource(url, address)) as primary:
-                for name, fact in primary.facts(b"commandstats").items():
-                    calls[name.removeprefix("cmdstat_")] += figure_in(fact, "calls")
+                for name, statistics in primary.facts(b"commandstats").items():
+                    calls[name.removeprefix("cmdstat_")] += figure_in(statistics, "calls")
         if not (calls := +calls):
             raise redis.failure("has no statistics of commands in INFO commandstats")
-        found = [
+        findings = [
             *_command_findings(redis, calls),
-            *_content_findings(facts),
-            *_setting_findings(redis, facts),
+            *_content_findings(info),
+            *_setting_findings(redis, info),
         ]
-    product = "valkey" if "valkey_version" in facts else "redis"
-    return f"{product.title()} {facts.get(f'{product}_version', '')} at {url.address}", calls, found
+    product = "valkey" if "valkey_version" in info else "redis"
+    return f"{product.title()} {info.get(f'{product}_version', '')} at {url.address}", calls, findings
 
 
 def _command_findings(redis: RedisSource, calls: Counter[str]) -> Iterator[Diagnosis]:
     """One finding for all commands with the same verdict and reason."""
-    found: dict[tuple[str, str], Diagnosis] = {}
+    findings: dict[tuple[str, str], Diagnosis] = {}
     for name, count in calls.most_common():
         if name == "scan" and "dump" in calls:
             # An import or an earlier check has read the keys.
@@ -137,15 +138,17 @@ def _command_findings(redis: RedisSource, calls: Counter[str]) -> Iterator[Diagn
         words = name.encode().split(b"|")
         if (row := find(TABLE, words)) is None:
             reason = str(refusal(words) or "").partition(": ")[2] or "no such command"
-            one = Diagnosis("operations" if _is_for_operators(redis, name) else "missing", [], reason)
+            finding = Diagnosis("operations" if _is_for_operators(redis, name) else "missing", [], reason)
         elif difference := next((text for text, fits in _DIFFERENCES.items() if fits(row)), None):
-            one = Diagnosis("different", [], difference)
+            finding = Diagnosis("different", [], difference)
         else:
             continue
-        one = found.get((one.verdict, one.detail), one)
-        names = [*one.names, name.upper().replace("|", " ")]
-        found[one.verdict, one.detail] = one._replace(names=names, calls=(one.calls or 0) + count)
-    yield from found.values()
+        finding = findings.get((finding.verdict, finding.detail), finding)
+        names = [*finding.names, name.upper().replace("|", " ")]
+        findings[finding.verdict, finding.detail] = finding._replace(
+            names=names, calls=(finding.calls or 0) + count
+        )
+    yield from findings.values()
 
 
 def _is_for_operators(redis: RedisSource, name: str) -> bool:
@@ -155,15 +158,15 @@ def _is_for_operators(redis: RedisSource, name: str) -> bool:
     return False
 
 
-def _content_findings(facts: Mapping[str, str]) -> Iterator[Diagnosis]:
-    if beyond := [f"database {number}" for number in key_counts({**facts}) if number >= len(DATABASES)]:
+def _content_findings(info: Mapping[str, str]) -> Iterator[Diagnosis]:
+    if beyond := [f"database {number}" for number in key_counts({**info}) if number >= len(DATABASES)]:
         detail = f"SELECT accepts 0 to {len(DATABASES) - 1}; use a named bucket (docs/buckets.md)"
         yield Diagnosis("missing", beyond, detail)
-    if facts.get("number_of_functions", "0") != "0":
+    if info.get("number_of_functions", "0") != "0":
         yield Diagnosis("missing", ["functions"], "skipped on import; send scripts with EVAL")
-    if facts.get("cluster_enabled") == "1":
+    if info.get("cluster_enabled") == "1":
         yield Diagnosis("different", ["Redis Cluster"], "served on a separate port (docs/clients.md)")
-    if facts.get("role") == "slave":
+    if info.get("role") == "slave":
         yield Diagnosis("unchecked", ["the primary"], "this server is a replica, so its workload differs")
 
 
@@ -171,13 +174,13 @@ def _data_findings(url: RedisUrl) -> Iterator[Diagnosis]:
     """The keys that nodes with default limits refuse, and the job queues that need their keys together."""
     survey, refused = KeySurvey(), 0
     try:
-        for found in RedisScan(url, url.database):
-            if found.key is None:
+        for scanned in RedisScan(url, url.database):
+            if scanned.key is None:
                 continue
-            reason = survey.add(b"%d" % found.db, found) if isinstance(found, RdbKey) else found.what
+            reason = survey.add(b"%d" % scanned.db, scanned) if isinstance(scanned, RdbKey) else scanned.what
             if reason and (refused := refused + 1) <= _KEYS_NAMED:
                 yield Diagnosis(
-                    "missing", [f"key {tables.preview(found.key)} of database {found.db}"], reason
+                    "missing", [f"key {tables.preview(scanned.key)} of database {scanned.db}"], reason
                 )
     except RedisSourceError as error:
         yield Diagnosis("unchecked", ["keys"], str(error))
@@ -187,7 +190,7 @@ def _data_findings(url: RedisUrl) -> Iterator[Diagnosis]:
         yield Diagnosis("different", [f"{queue} in database {database.decode()}"], TOGETHER_ADVICE)
 
 
-def _setting_findings(redis: RedisSource, facts: Mapping[str, str]) -> Iterator[Diagnosis]:
+def _setting_findings(redis: RedisSource, info: Mapping[str, str]) -> Iterator[Diagnosis]:
     # Each setting is asked for by its name, so no password leaves Redis.
     names = sorted(name for name in {*SETTABLE, *_COUNTERPARTS} if not name.startswith(_IGNORED_SETTINGS))
     replies = list(redis.pipeline([[b"CONFIG", b"GET", name.encode()] for name in names]))
@@ -198,8 +201,8 @@ def _setting_findings(redis: RedisSource, facts: Mapping[str, str]) -> Iterator[
         match reply:
             case [_, bytes(given)]:
                 value = given.decode(errors="replace")
-            case _ if name.startswith("max") and name.replace("-", "_") in facts:
-                value = facts[name.replace("-", "_")]
+            case _ if name.startswith("max") and name.replace("-", "_") in info:
+                value = info[name.replace("-", "_")]
             case _:
                 continue
         setting, shown = SETTABLE.get(name), f"{name} {value}"
@@ -224,16 +227,16 @@ def _why_refused(name: str, value: str) -> str:
     return ""
 
 
-def _print(server: str, calls: Counter[str], found: list[Diagnosis]) -> None:
+def _print(server: str, calls: Counter[str], findings: list[Diagnosis]) -> None:
     console = people()
     total = f"{counted(calls.total(), 'call')} of {counted(len(calls), 'command')}"
     console.print(f"{tables.printable(server.encode())} reports {total}.")
-    if not any(one.verdict == "missing" for one in found):
+    if not any(finding.verdict == "missing" for finding in findings):
         console.print(Text("Sadik supports every command that its applications have used.", style="green"))
     for verdict, (heading, style) in _HEADINGS.items():
-        if listed := [one for one in found if one.verdict == verdict]:
+        if listed := [finding for finding in findings if finding.verdict == verdict]:
             console.print(Text(f"\n{heading}", style=f"bold {style}"))
-        for one in listed:
-            count = "" if one.calls is None else f" ({counted(one.calls, 'call')})"
-            line = f"  {', '.join(one.names)}{count}\n      {one.detail}"
+        for finding in listed:
+            count = "" if finding.calls is None else f" ({counted(finding.calls, 'call')})"
+            line = f"  {', '.join(finding.names)}{count}\n      {finding.detail}"
             console.print(tables.printable(line.encode(), kept="\n"))

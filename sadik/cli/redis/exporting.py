@@ -47,8 +47,8 @@ class RedisExport:
         writer = RdbWriter(file, valkey, server_version)
         with KeyProgress(self._session, "exporting") as progress:
             for bucket in self._databases:
-                for found in self._keys(bucket, progress):
-                    writer.write(found)
+                for redis_key in self._keys(bucket, progress):
+                    writer.write(redis_key)
         writer.finish()
         self._loaded_by = f" for {writer.loaded_by}"
         if writer.disputed_key is not None and server_version is None:
@@ -61,8 +61,13 @@ class RedisExport:
         with KeyProgress(self._session, "exporting") as progress:
             for bucket, database in self._databases.items():
                 file.write(resp.bulk_array([b"SELECT", b"%d" % database]))
-                for one in self._keys(bucket, progress):
-                    file.writelines(map(resp.bulk_array, commands_of(one.key, one.value, one.expires_at_ms)))
+                for redis_key in self._keys(bucket, progress):
+                    file.writelines(
+                        map(
+                            resp.bulk_array,
+                            commands_of(redis_key.key, redis_key.value, redis_key.expires_at_ms),
+                        )
+                    )
 
     def report(self) -> None:
         """Tell what was written, and what Redis cannot hold."""
@@ -79,12 +84,12 @@ class RedisExport:
             yield key_of(self._databases[bucket], key, [line for _, line in lines], self._note_loss)
 
     def _lines(self, bucket: bytes, progress: KeyProgress) -> Iterator[tuple[bytes, ExportLine]]:
-        ended: set[bytes] = set()
+        completed_keys: set[bytes] = set()
         for page in pages_of(self._session.remote, bucket):
-            found = [(line.raw(line.key), line) for line in _decoded(page)]
+            keyed_lines = [(line.raw(line.key), line) for line in _decoded(page)]
             # Two pages may overlap, and Redis refuses a file that has a key twice.
-            yield from [one for one in found if one[0] not in ended]
-            ended = {key for key, _ in found} - {key for key, _ in found[-1:]}
+            yield from [keyed_line for keyed_line in keyed_lines if keyed_line[0] not in completed_keys]
+            completed_keys = {key for key, _ in keyed_lines} - {key for key, _ in keyed_lines[-1:]}
             progress.show(self.counts.total())
 
     def _note_loss(self, key: bytes, loss: str) -> None:

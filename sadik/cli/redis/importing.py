@@ -1,4 +1,4 @@
-"""Imports the keys of a Redis, after a check that the nodes have room for them."""
+"""Imports keys from a Redis server or RDB file, after checking that the nodes have capacity."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class KeySource(Protocol):
     def __iter__(self) -> Iterator[RdbKey | RdbSkipped]: ...
 
     def progress(self) -> float:
-        """The part that is read, from 0 to 1."""
+        """The fraction of the source that has been read, from 0 to 1."""
         ...
 
 
@@ -73,12 +73,12 @@ class RedisImport:
         survey, now_ms = KeySurvey(value_limit_in(overview)), SystemClock().wall_ms()
         progress = KeyProgress(self._session, "checking")
         with progress:
-            for found in self._keys():
-                if has_passed(found.expires_at_ms, now_ms):
+            for redis_key in self._keys():
+                if has_passed(redis_key.expires_at_ms, now_ms):
                     self._writer.expired += 1
-                elif (bucket := self._bucket_of(found.db)) is not None:
-                    if reason := survey.add(bucket, found):
-                        self._writer.leave_out(reason, found.db, found.key)
+                elif (bucket := self._bucket_of(redis_key.db)) is not None:
+                    if reason := survey.add(bucket, redis_key):
+                        self._writer.leave_out(reason, redis_key.db, redis_key.key)
                     elif not survey.keys % _PROGRESS_KEYS:
                         progress.show(survey.keys, self._source.progress())
         lacking = [*shortages(survey, overview, layout), *quota_shortages(survey, remote)]
@@ -96,53 +96,56 @@ class RedisImport:
         return not (self._writer.left_out_count or lacking)
 
     def _checked_keys(self) -> Iterator[RdbKey]:
-        """All keys, once the first ones show that the nodes have room. Raises ``LimitReached`` otherwise."""
+        """Yield all keys, after extrapolating from the first ones that they fit on the nodes.
+
+        Raises ``LimitReached`` if they do not.
+        """
         keys, survey, sample = self._keys(), KeySurvey(), deque[RdbKey]()
-        part = 1.0
+        fraction = 1.0
         try:
-            for found in keys:
-                sample.append(found)
-                if survey.add(b"0", found) or survey.size > _SAMPLE_BYTES:
-                    part = self._source.progress() or 1.0
+            for redis_key in keys:
+                sample.append(redis_key)
+                if survey.add(b"0", redis_key) or survey.size > _SAMPLE_BYTES:
+                    fraction = self._source.progress() or 1.0
                     break
         except SadikError:
             yield from sample
             raise
-        if survey.size / part > _SAMPLE_BYTES // 8:
-            self._check_room(survey, part)
+        if survey.size / fraction > _SAMPLE_BYTES // 8:
+            self._check_room(survey, fraction)
         while sample:
             yield sample.popleft()
         yield from keys
 
-    def _check_room(self, sample: KeySurvey, part: float) -> None:
+    def _check_room(self, sample: KeySurvey, fraction: float) -> None:
         try:
             overview, layout = map(self._session.remote.get, ("/v1/overview", "/v1/layout"))
         except RemoteError:
-            # A user with the rights of one bucket may import, too.
+            # A user with permissions for only one bucket cannot see the nodes, but may still import.
             return
-        if lacking := next(shortages(sample, overview, layout, part), ""):
+        if lacking := next(shortages(sample, overview, layout, fraction), ""):
             raise LimitReached(
                 f"by the first {counted(sample.keys, 'key')}, {lacking}; nothing was written. --dry-run "
                 "checks all keys, and --force imports without a check"
             )
 
     def _keys(self) -> Iterator[RdbKey]:
-        for found in self._source:
-            if self._database is None or found.db == self._database or found.key is None:
-                if isinstance(found, RdbKey):
-                    yield found
+        for entry in self._source:
+            if self._database is None or entry.db == self._database or entry.key is None:
+                if isinstance(entry, RdbKey):
+                    yield entry
                 else:
-                    self._writer.leave_out(found.what, found.db, found.key)
+                    self._writer.leave_out(entry.what, entry.db, entry.key)
 
     def _encoded(self, keys: Iterator[RdbKey]) -> Iterator[EncodedKey]:
         clock = SystemClock()
-        for found in keys:
-            if found.expires_at_ms is None and isinstance(found.value, bytes):
-                yield found.key, string_line(found.key, found.value)
-            elif has_passed(found.expires_at_ms, now_ms := clock.wall_ms()):
+        for redis_key in keys:
+            if redis_key.expires_at_ms is None and isinstance(redis_key.value, bytes):
+                yield redis_key.key, string_line(redis_key.key, redis_key.value)
+            elif has_passed(redis_key.expires_at_ms, now_ms := clock.wall_ms()):
                 self._writer.expired += 1
             else:
-                yield found.key, encode_lines(found, now_ms)
+                yield redis_key.key, encode_lines(redis_key, now_ms)
 
     def _bucket_of(self, database: int) -> bytes | None:
         """The bucket for a database; None if the database is left out."""

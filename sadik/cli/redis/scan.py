@@ -19,7 +19,7 @@ _MOVING: Final = "is moving slots, so the scan may miss keys: import again after
 
 
 class RedisScan:
-    """Iterates over the keys of a running Redis, each as of its own moment. Raises RedisSourceError.
+    """Iterates over the keys of a running Redis, which is not a snapshot. Raises RedisSourceError.
 
     Args:
         database: None for all databases.
@@ -39,17 +39,17 @@ class RedisScan:
             if slots is not None and sum(map(len, slots.values())) < _SLOTS:
                 raise redis.failure("is in a Redis Cluster that does not serve all slots")
             yield from _functions(redis)
-        places = []
+        databases = []
         for address in slots or [self._url.address]:
             with closing(RedisSource(self._url, address)) as primary:
-                facts = primary.facts()
-                if facts.get("loading") == "1" or facts.get("master_link_status") == "down":
+                info = primary.facts()
+                if info.get("loading") == "1" or info.get("master_link_status") == "down":
                     raise primary.failure("may lack keys: it is loading, or is a replica without its primary")
-            counts = key_counts(facts)
+            counts = key_counts(info)
             for database in sorted({0, *counts}) if self._database is None else [self._database]:
-                places.append((address, database))
+                databases.append((address, database))
                 self._total += counts.get(database, 0)
-        for address, database in places:
+        for address, database in databases:
             with closing(RedisSource(self._url, address)) as primary:
                 yield from self._keys(primary, database)
                 if slots and (primary.primaries() != slots or b"[" in primary.run(b"CLUSTER", b"NODES")):
@@ -64,9 +64,9 @@ class RedisScan:
             cursor, page = redis.run(b"SCAN", cursor or b"0", b"COUNT", b"%d" % count)
             # SCAN repeats keys if the table shrinks between two pages.
             keys, size = [key for key in page if key not in before], 1
-            for found, payload_bytes in _read(redis, database, keys, is_relative):
+            for entry, payload_bytes in _read(redis, database, keys, is_relative):
                 size += payload_bytes
-                yield found
+                yield entry
             self._done += len(keys)
             before, count = set(page), max(1, min(_PAGE_KEYS, 2 * count, count * _PAGE_BYTES // size))
 
@@ -100,7 +100,7 @@ def _read(
 
 
 def _functions(redis: RedisSource) -> Iterator[RdbSkipped]:
-    # The doctor would count FUNCTION LIST as a command of an application.
+    # Avoid FUNCTION LIST if possible: ``sadik doctor --redis`` would count it as an application's command.
     if (count := redis.facts().get("number_of_libraries")) == "0":
         return
     libraries: Any = redis.reply_to(b"FUNCTION", b"LIST")

@@ -73,7 +73,9 @@ class RedisUrl:
             tls = client_context(*map(options.get, _TLS_FILES)) if _HAS_TLS[url.scheme] else None
         except InvalidRequest as error:
             raise click.UsageError(str(error)) from None
-        user, password = (unquote_to_bytes(os.fsencode(one or "")) for one in (url.username, url.password))
+        user, password = (
+            unquote_to_bytes(os.fsencode(credential or "")) for credential in (url.username, url.password)
+        )
         password = password or os.fsencode(os.environ.get(PASSWORD_VARIABLE, ""))
         if not password and url.password is None:
             # This is how redis-cli reads redis://PASSWORD@HOST.
@@ -154,32 +156,32 @@ class RedisSource:
         return reply
 
     def facts(self, *section: bytes) -> dict[str, str]:
-        """The lines of INFO by their names."""
+        """Run INFO, and return its fields by name."""
         lines = self.run(b"INFO", *section).decode(errors="replace").splitlines()
-        found = dict(line.split(":", 1) for line in lines if ":" in line)
-        if "sentinel_masters" in found:
+        info = dict(line.split(":", 1) for line in lines if ":" in line)
+        if "sentinel_masters" in info:
             raise self.failure("is a Sentinel: give the address of the primary")
-        return found
+        return info
 
     def primaries(self) -> dict[Address, set[int]]:
         """The primaries of this Redis Cluster, each with its slots."""
-        found: dict[Address, set[int]] = {}
+        slots: dict[Address, set[int]] = {}
         for first, last, (host, port, *_), *_ in self.run(b"CLUSTER", b"SLOTS"):
             name = self.address.host if host in (None, b"", b"?") else host.decode()
-            found.setdefault(Address(name, port), set()).update(range(first, last + 1))
-        return found
+            slots.setdefault(Address(name, port), set()).update(range(first, last + 1))
+        return slots
 
 
-def figure_in(fact: str, name: str) -> int:
+def figure_in(line: str, name: str) -> int:
     """One number of a line of INFO such as ``keys=3,expires=0``; 0 if the line lacks it."""
-    text = dict(part.partition("=")[::2] for part in fact.split(",")).get(name, "")
+    text = dict(part.partition("=")[::2] for part in line.split(",")).get(name, "")
     return int(text) if text.isdecimal() else 0
 
 
-def key_counts(facts: dict[str, str]) -> dict[int, int]:
+def key_counts(info: dict[str, str]) -> dict[int, int]:
     """The number of keys in each database that INFO lists."""
-    lines = {name[2:]: fact for name, fact in facts.items() if name.startswith("db")}
-    return {int(number): figure_in(fact, "keys") for number, fact in lines.items() if number.isdecimal()}
+    lines = {name[2:]: line for name, line in info.items() if name.startswith("db")}
+    return {int(number): figure_in(line, "keys") for number, line in lines.items() if number.isdecimal()}
 
 
 def _reason(error: OSError) -> str:

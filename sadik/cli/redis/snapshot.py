@@ -1,4 +1,4 @@
-"""Reads the keys of an RDB file, after a check of the whole file. So a damaged file changes no key."""
+"""Reads the keys of an RDB file. The whole file is checked first, so a corrupt one changes no key."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ class RdbSnapshot:
             except OSError as error:
                 if error.errno is None:
                     raise
-                place = f"{root} (TMPDIR)"
-                raise InvalidRequest(f"the input cannot be copied to {place}: {error.strerror}") from None
+                location = f"{root} (TMPDIR)"
+                raise InvalidRequest(f"the input cannot be copied to {location}: {error.strerror}") from None
             yield from self._keys(copy)
 
     def _keys(self, file: IO[bytes]) -> Iterator[RdbKey | RdbSkipped]:
@@ -57,9 +57,9 @@ class RdbSnapshot:
                 deque(RdbReader(file), maxlen=0)
             file.seek(0)
             self._reader = reader = RdbReader(file)
-            for found in reader:
-                if isinstance(found, RdbKey) or reader.offset != self._size:
-                    yield found
+            for entry in reader:
+                if isinstance(entry, RdbKey) or reader.offset != self._size:
+                    yield entry
         except UnreadableRdbError as error:
             place = f", in key {preview(error.place[1])} of database {error.place[0]}" if error.place else ""
             raise InvalidRequest(f"the RDB file cannot be read {error}{place}") from None

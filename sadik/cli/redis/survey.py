@@ -1,4 +1,4 @@
-"""Looks at the keys of a Redis before a move: their limits, their size, and the programs that use them."""
+"""Surveys keys before an import: the limits they exceed, their size, and job queues that use them."""
 
 from __future__ import annotations
 
@@ -72,9 +72,9 @@ class KeySurvey:
         self.bucket_sizes[bucket] += stored
 
 
-def _elements_of(found: RdbKey) -> tuple[list[bytes], list[bytes]]:
+def _elements_of(redis_key: RdbKey) -> tuple[list[bytes], list[bytes]]:
     """The names and the values of a key's elements. Those that are always short may be missing."""
-    match found.value:
+    match redis_key.value:
         case RdbSet(members):
             return [*members], []
         case RdbSortedSet(scores):
@@ -84,35 +84,35 @@ def _elements_of(found: RdbKey) -> tuple[list[bytes], list[bytes]]:
         case RdbList(items):
             return [], [*items]
         case RdbStream():
-            records = dict(stream_items(found.value, 0))
+            records = dict(stream_items(redis_key.value, 0))
             return [*records], [*records.values()]
     return [], []
 
 
 def value_limit_in(overview: Mapping[str, Any]) -> int:
     """The longest value that all nodes take. Earlier versions do not tell their limit."""
-    reports = [one["report"] for one in overview["nodes"] if one["report"] is not None]
-    return int(min(one["status"].get("value_bytes_max", _VALUE_BYTES_MAX) for one in reports))
+    reports = [node["report"] for node in overview["nodes"] if node["report"] is not None]
+    return int(min(report["status"].get("value_bytes_max", _VALUE_BYTES_MAX) for report in reports))
 
 
 def shortages(
     survey: KeySurvey, overview: Mapping[str, Any], layout: Mapping[str, Any], part: float = 0
 ) -> Iterator[str]:
-    """A sentence for each node that has no room for its share of the keys, if all of them are new.
+    """One sentence for each node that lacks capacity for its share of the keys, if all are new.
 
     Args:
-        part: The survey has only this part of the keys. The estimate is then the lowest one: the keys replace
-            all that a node has, as in an import that is repeated.
+        part: The fraction of the keys that the survey covers, if it is only a sample. The estimate is then a
+            lower bound: it assumes that the keys replace all of a node's data, as in a repeated import.
     """
-    shares = {one["node"]: one["partitions"] / layout["partitions"] for one in layout["nodes"]}
+    shares = {node["node"]: node["partitions"] / layout["partitions"] for node in layout["nodes"]}
     for node in overview["nodes"]:
         if (report := node["report"]) is not None and (share := shares.get(node["node"])):
             status = report["status"]
             limit = status.get("memory_max_bytes", 0)
-            room = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
+            capacity = Room(status["engine"], report["memory_bytes"], limit, report["disk_free_bytes"])
             if part:
                 share = max(0.0, share / part - status["live_bytes"] / max(1, survey.size))
-            if shortage := shortage_of(room, share * survey.records, share * survey.size):
+            if shortage := shortage_of(capacity, share * survey.records, share * survey.size):
                 yield f"node {node['node']} {shortage}"
 
 
