@@ -119,7 +119,7 @@ class Manifest(NamedTuple):
                 offset = middle + value_length
         except struct.error:
             raise CorruptRecord("the manifest is shorter than it declares") from None
-        numbers = [doubt_below, *(entry.seq_after for entry in segments), *(it.seq for it in system)]
+        numbers = [doubt_below, *(entry.seq_after for entry in segments), *(listed.seq for listed in system)]
         is_oversized = any(entry.end >= SEGMENT_BYTES_LIMIT for entry in segments)
         if is_oversized or generation >> 63 or max(numbers) > segment.SEQ_MAX:
             raise CorruptRecord("the manifest has an impossible number")

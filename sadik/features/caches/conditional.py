@@ -72,7 +72,7 @@ def is_taken_over(core: Node, node: NodeId, bucket: Bucket, items: Sequence[Item
 
 
 def _read_quorum(core: Node, bucket: Bucket) -> RequestOptions:
-    """Return the read quorum: a majority of the primaries, or N - W + 1 if as many nodes are up."""
+    """Return the read quorum: N - W + 1 primaries if that many are up, and at least a majority."""
     n = core.routing.effective_n(bucket.name)
     skippable = max(quorum_sizes_of(bucket.properties, None, n).write - 1, core.batches.view.up.count(False))
     count = max(n // 2 + 1, n - skippable)

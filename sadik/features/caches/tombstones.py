@@ -172,7 +172,9 @@ class EvictionTombstones:
     def give_up_overdue(self, *, all_of_them: bool = False) -> None:
         """Give up the lots whose ``Forget`` will not come."""
         now_ns = self._store.clock.monotonic_ns()
-        for lot_id in [place for place, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns]:
+        for lot_id in [
+            overdue for overdue, lot in self._lots.items() if all_of_them or lot.until_ns < now_ns
+        ]:
             self.give_up(*lot_id)
 
 

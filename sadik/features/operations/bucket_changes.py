@@ -66,8 +66,8 @@ class BucketChanges(PropertyChanges):
 
         The buckets are flushed concurrently, so they share their fsyncs.
         """
-        for one in buckets:
-            await pauses.outlast_switch(self._buckets, one)
+        for name in buckets:
+            await pauses.outlast_switch(self._buckets, name)
         # If one bucket would be refused, none is flushed.
         with self._pauses.writing(buckets):
             for bucket in buckets:

@@ -37,7 +37,7 @@ def by_node(entries: Iterable[Mapping[str, Any]], key: str = "node") -> dict[Nod
 
 def sums(parts: Parts, names: Iterable[str]) -> Document:
     """Return the sum of each named field that all parts have."""
-    return {name: sum(part[name] for part in parts) for name in names if all(name in one for one in parts)}
+    return {name: sum(part[name] for part in parts) for name in names if all(name in part for part in parts)}
 
 
 def members(entries: Parts) -> list[Document]:
@@ -56,7 +56,7 @@ def members(entries: Parts) -> list[Document]:
         # Prefer a live process, because one that is down may have the addresses of an earlier start.
         with_addresses = sorted(
             (process for process in present if "shared_resp" in process),
-            key=lambda one: one["state"] != "alive",
+            key=lambda process: process["state"] != "alive",
         )
         shared = {
             name: process[f"shared_{name}"] for process in with_addresses[:1] for name in ("resp", "http")
