@@ -29,17 +29,20 @@ cdef class Updates:
 
     @cython.locals(batches=Batches, flight=Flight)
     cpdef ask(self, Batch batch, deadline_ns, options, then, bint is_update=*)
-    @cython.locals(news=dict, has_moved=bint)
-    cpdef _on_read(self, Flight flight, view, then, batch, runs)
+    @cython.locals(newer_sets=dict, is_view_changed=bint)
+    cpdef _on_read(self, Flight flight, view, on_read, batch, runs)
     cpdef run(self, Flight part, Batch question)
     @cython.locals(batches=Batches, batch=Batch)
-    cpdef _run(self, Flight part, routes, Flight question, dict news)
+    cpdef _run(self, Flight part, routes, Flight quorum_read, dict newer_sets)
     cpdef read(self, list records, options, deadline_ns, then, refuse, bint is_update=*)
-    @cython.locals(batches=Batches, commit=PendingCommit, flight=Flight, batch=Batch, part=list, flights=list, found=int, number=Py_ssize_t)
+    @cython.locals(
+        batches=Batches, commit=PendingCommit, flight=Flight, batch=Batch, part=list, flights=list,
+        route_flags=int, number=Py_ssize_t
+    )
     cpdef commit(self, list records, options, deadline_ns, done, bint is_update)
     @cython.locals(batch=Batch)
     cdef _write(self, Flight flight, records)
-    cpdef _merge_answers(self, Batch question, dict news)
+    cpdef _merge_answers(self, Batch reads, dict newer_sets)
     @cython.locals(i=Py_ssize_t)
     cdef bint _uses_hints(self, Batch batch) except -1
 

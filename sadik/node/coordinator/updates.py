@@ -1,19 +1,22 @@
-"""Updates: operations that are a function of the old value. An update asks first, and writes then.
+"""Updates (read-modify-write operations): a quorum read, followed by the write.
 
-A write that left at once could hide a value that only other replicas know, and nothing would call it back.
-So every update takes two steps at its coordinator:
+A write that was sent without that read could overwrite a value that only other replicas have, and it could
+not be undone. So the key's coordinator runs every update in two steps:
 
-1. One batch reads the addresses from R replicas.
-2. The function runs on the merge of their answers with the local replica, and one batch writes the new sets.
+1. One batch reads the records from R replicas.
+2. Their replies are merged into the local replica, the update is computed on the result, and a second batch
+   writes the new version sets.
 
-Other batches may write the keys between the steps. The second step sees these writes, because it reads the
-own replica anew. So the updates of one coordinator follow each other.
+Other batches may write the same keys between the steps. Step 2 sees those writes, because it rereads the
+local replica. So the updates of one coordinator are serialized without locks.
 
-The function is a kernel for SETNX, APPEND, ZINCRBY and the first element of a collection (``run``). Any other
-function is a transaction, which runs before ``read``, and runs again if the answers bring news.
+There are two callers:
 
-A key with two kinds of writes on one address takes the way of the kernels, too. Its first write might have to
-be done again (``merged_reads.py``), and would then undo the second one.
+- ``batches.py`` calls ``run`` for the updates that a kernel computes: SETNX, APPEND, ZINCRBY and the first
+  element of a collection. A key with two kinds of writes on one address also takes this path. Otherwise its
+  first write might have to be repeated (``merged_reads.py``), and would then undo the second.
+- All other updates are transactions (``features/transactions/quorum.py``). They run optimistically, then call
+  ``read``, rerun if a replica had newer data, and finally call ``commit``.
 
 This module is compiled (``updates.pxd``).
 """
@@ -48,9 +51,9 @@ if TYPE_CHECKING:
     from sadik.node.coordinator.batches import Batches
 
 News = dict[int, bytes]
-"""By read, a set that the local replica may lack. An empty set stands for a record that cannot be read."""
+"""By index of a read, a version set that the local replica may lack. It is empty for an unreadable record."""
 
-# The compiled module keeps these numbers where no lookup is needed.
+# Module-level copies, which the compiled module reads without an attribute lookup.
 _PEER: Final = quorum.PEER
 _READER: Final = quorum.READER
 _MISROUTED: Final = quorum.MISROUTED
@@ -59,20 +62,20 @@ _HERE: Final = columns.HERE
 _END: Final = columns.END
 
 Failures = dict[bytes, SadikError]
-"""Errors by the digests of keys."""
+"""Errors by the digest of their key."""
 
 
 def by_key(records: Iterable[Record], failure: SadikError) -> Failures:
-    """One error for the keys of some records."""
+    """Map the key of each record to the same error. For an element, that is the key of its collection."""
     drop_traceback(failure)
     return {(record.owner or record).digest: failure for record in records}
 
 
 class PendingCommit:
-    """Counts the batches of one commit until each has its quorum, or has failed.
+    """Waits until each batch of one commit has reached its quorum or failed, and then calls ``done``.
 
     Attributes:
-        open: The batches without an answer, and one more until all are sent.
+        open: The number of unanswered batches, plus one until all have been sent.
     """
 
     def __init__(self, done: Callable[[Failures], None]) -> None:
@@ -116,7 +119,14 @@ class Updates:
         then: Callable[[Flight, News], None],
         is_update: bool = False,
     ) -> bool:
-        """Read a batch of GETs from R replicas; True if the batch waits for another site."""
+        """Read a batch of GETs from R replicas, with this node as coordinator.
+
+        Args:
+            on_read: Called once all reads are decided, with the version sets that the local replica may lack.
+            is_update: The reads belong to updates, whose quorums must intersect (``quorum_rule.py``).
+        Returns:
+            True if the batch needs a reply from another site.
+        """
         batches = self._batches
         batch.link()
         self._store.lay_out(batch)
@@ -133,7 +143,7 @@ class Updates:
         return flight.is_far
 
     def _uses_hints(self, batch: columns.Batch) -> bool:
-        """Return True if a batch reads a key that may have hints here, or that this node does not hold."""
+        """Return True if a batch reads a key that may have hints here, or is not replicated here."""
         for i in range(batch.count):
             if batch.places[i] != _HERE:
                 return True
@@ -143,60 +153,67 @@ class Updates:
         self,
         flight: Flight,
         view: View | None,
-        then: Callable[[Flight, News], None],
+        on_read: Callable[[Flight, News], None],
         batch: columns.Batch,
         runs: Sequence[int],
     ) -> None:
-        """Hand on the result of the quorum read. ``view`` is that of the read; None if hints took part."""
-        # This ends a cycle of references, so the memory of the requests is free at once.
+        """Pass on the result of a quorum read. ``view`` is its view, or None if it included hints."""
+        # Break a reference cycle, so that the batch is freed without the garbage collector.
         flight.done = _ignore
-        news, stored = dict(flight.merged), flight.stored
+        newer_sets, stored = dict(flight.merged), flight.stored
         assert stored is not None
-        # Replicas have compared with the sets that were here then. A hint may have been delivered since.
-        has_moved = self._batches.view is not view
-        if has_moved or ERROR in stored.status:
+        # The replicas have confirmed the version sets that this node had when the read began. After a change
+        # of view, or if hints were included, these may be gone from here, for example because a hint was
+        # delivered. So they are passed on as well.
+        is_view_changed = self._batches.view is not view
+        if is_view_changed or ERROR in stored.status:
             for i in range(stored.taken):
-                if has_moved or stored.status[i] == ERROR:
-                    news.setdefault(i, flight.before(i))
-        then(flight, news)
+                if is_view_changed or stored.status[i] == ERROR:
+                    newer_sets.setdefault(i, flight.before(i))
+        on_read(flight, newer_sets)
 
-    # Kernels.
+    # Updates that a kernel computes.
 
     def run(self, part: Flight, question: columns.Batch) -> bool:
-        """Run a batch after a read of its keys; True if the read waits for another site.
+        """Run a sub-batch after a quorum read of its keys. Returns True if the read needs another site.
 
         Args:
-            question: A batch that reads the addresses of ``part``, in the same order.
+            reads: A batch that reads the addresses of ``part``, in the same order.
         """
-        then = partial(self._run, part, self._batches.routes)
-        return self.ask(question, part.deadline_ns, part.options, then, True)
+        on_read = partial(self._run, part, self._batches.routes)
+        return self.ask(question, part.deadline_ns, part.options, on_read, True)
 
-    def _run(self, part: Flight, routes: Routes, question: Flight, news: News) -> None:
-        """Run the writes after the quorum read, for the keys whose local records are now up to date."""
+    def _run(self, part: Flight, routes: Routes, quorum_read: Flight, newer_sets: News) -> None:
+        """Step 2: merge the replies, and run the operations on the keys that are now up to date locally."""
         batches, batch = self._batches, part.batch
         now_ns = monotonic_ns(self._store.clock)
-        if now_ns >= part.deadline_ns and not question.batch.errors:
+        if now_ns >= part.deadline_ns and not quorum_read.batch.errors:
             batches.refuse(
                 part, Unavailable(f"reading the old value took all of the request's time; {UNREAD}")
             )
         elif batches.routes is not routes or now_ns > batches.awake_until_ns:
-            # Another node may coordinate the keys now. After a pause, that news may still be in a socket.
+            # Another node may coordinate these keys by now. After a pause of this process, the message that
+            # says so may still be unread in a socket.
             refusals.leave(batch, 0)
-        elif unknown := self._unfit_keys(batch, question, news):
+        elif blocked := self._unfit_keys(batch, quorum_read, newer_sets):
             for index in range(batch.count):
-                if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in unknown:
-                    refusals.end(batch, index, unknown[key])
+                if (key := batch.digest(index)[:KEY_DIGEST_BYTES]) in blocked:
+                    refusals.end(batch, index, blocked[key])
         batches.run(part, quorum.ASKED)
 
     def _unfit_keys(
-        self, batch: columns.Batch, question: Flight, news: News
+        self, batch: columns.Batch, quorum_read: Flight, newer_sets: News
     ) -> dict[bytes, SadikError | None]:
-        """``_merge_answers``, and the keys whose updates skip stamps (``fence.py``), as only handlers do."""
-        unfit, store = self._merge_answers(question.batch, news), self._store
+        """Merge the replies (``_merge_answers``), and return the keys that the kernel must not update.
+
+        Besides the result of ``_merge_answers``, these are the keys whose update must skip timestamps after a
+        change of coordinator (``data/fence.py``), which only the command handlers implement.
+        """
+        blocked, store = self._merge_answers(quorum_read.batch, newer_sets), self._store
         backdating, now_ms = store.backdating, store.clock.wall_ms()
         earliest = max(backdating.earliest(now_ms, store.horizon, False), backdating.floor)
         for i in range(batch.count if earliest <= backdating.fence else 0):
-            digest, bucket = batch.digest(i), question.bucket(i)
+            digest, bucket = batch.digest(i), quorum_read.bucket(i)
             if batch.kinds[i] not in (columns.CLAIM, columns.APPEND):
                 continue
             # The kernel leaves an unreadable record to the handler anyway.
@@ -208,30 +225,34 @@ class Updates:
                 if backdating.least(digest, stored, known, store.actor, bucket.evicts) > max(
                     known + 1, earliest
                 ):
-                    unfit.setdefault(digest[:KEY_DIGEST_BYTES], None)
-        return unfit
+                    blocked.setdefault(digest[:KEY_DIGEST_BYTES], None)
+        return blocked
 
-    def _merge_answers(self, question: columns.Batch, news: News) -> dict[bytes, SadikError | None]:
-        """Merge the answers into the local replica.
+    def _merge_answers(self, reads: columns.Batch, newer_sets: News) -> dict[bytes, SadikError | None]:
+        """Merge the version sets from a quorum read into the local replica.
 
         Returns:
-            The keys of which the local replica does not know enough. Each has the error of its read, or None
-            if its operations must run by themselves.
+            The keys whose local records could not be brought up to date. Each maps to the error of its read,
+            or to None if its operations must be retried on the slow path.
         """
-        if not (news or question.errors or question.has_place(_END)):
+        if not (newer_sets or reads.errors or reads.has_place(_END)):
             return {}
-        failed = [i for i, place in enumerate(question.places) if place == _END]
-        if items := {i: (question.digest(i), question.name(i), one) for i, one in news.items() if one}:
+        failed = [i for i, coordination in enumerate(reads.places) if coordination == _END]
+        if items := {
+            i: (reads.digest(i), reads.name(i), version_set)
+            for i, version_set in newer_sets.items()
+            if version_set
+        }:
             try:
                 statuses = self._store.merge_items(list(items.values()))
-                failed += [i for i, one in zip(items, statuses, strict=True) if one > replica.KNOWN]
+                failed += [i for i, status in zip(items, statuses, strict=True) if status > replica.KNOWN]
             except StorageError:
                 self._batches.health.look()
                 failed += items
-        errors: dict[int, SadikError | None] = {**dict.fromkeys(failed), **question.errors}
-        return {question.digest(i)[:KEY_DIGEST_BYTES]: error for i, error in errors.items()}
+        errors: dict[int, SadikError | None] = {**dict.fromkeys(failed), **reads.errors}
+        return {reads.digest(i)[:KEY_DIGEST_BYTES]: error for i, error in errors.items()}
 
-    # Transactions.
+    # Updates that a transaction computes.
 
     def read(
         self,
@@ -242,7 +263,7 @@ class Updates:
         refuse: Callable[[SadikError], None],
         is_update: bool = False,
     ) -> None:
-        """Ask R replicas for each of some records. ``refuse`` gets the error if none is asked."""
+        """Read some records from R replicas, like ``ask``. An overloaded node calls ``refuse`` instead."""
         if (overload := self._batches.overload()) is not None:
             self._refused.value += len(records)
             refuse(overload)
@@ -257,14 +278,17 @@ class Updates:
         done: Callable[[Failures], None],
         is_update: bool,
     ) -> Failures | None:
-        """Store changed records here now, and send them to the other replicas.
+        """Store a transaction's changed records locally, and replicate them.
+
+        Records of which this node is not a replica (*foreign* records) form a second batch, and are stored as
+        hints.
 
         Args:
-            done: Called once W replicas have each record as durably as promised, or have failed. It gets the
-                errors, and may be called before this returns.
+            done: Called with the errors once each record is on W replicas, as durably as configured, or has
+                failed. It may be called before this returns.
             is_update: The writes depend on what was read, so this node must be their only coordinator.
         Returns:
-            None, or the errors of a commit that is refused. Then nothing is stored.
+            None, or the errors if the commit is rejected. Then nothing is stored, and ``done`` is not called.
         """
         batches, now_ns = self._batches, monotonic_ns(self._store.clock)
         if deadline_ns <= now_ns:
@@ -282,18 +306,18 @@ class Updates:
             try:
                 batch = self._store.batch_of(part)
             except SadikError as error:
-                # The disk may have refused a new bucket.
+                # The engine may have refused to store a new bucket.
                 batches.health.look()
                 return by_key(records, error)
             flight = Flight(
                 batch, [batch.count], partial(commit.on_answered, part), now_ns, deadline_ns, options
             )
             flight.is_fallback, flight.are_updates = part is foreign, is_update
-            found = batches.route(flight, _PEER)
-            if found & _MISROUTED:
+            route_flags = batches.route(flight, _PEER)
+            if route_flags & _MISROUTED:
                 text = "the layout, or who is up, has just changed; nothing was done, try again"
                 return by_key([part[i] for i in batch.errors], batches.health.trouble or Misrouted(text))
-            if found & _NO_QUORUM:
+            if route_flags & _NO_QUORUM:
                 return {(part[i].owner or part[i]).digest: error for i, error in batch.errors.items()}
             flights.append((flight, part))
         for number, (flight, part) in enumerate(flights):
@@ -303,7 +327,8 @@ class Updates:
                 batches.health.look()
                 if not number and not getattr(error, "maybe_applied", False):
                     return by_key(records, error)
-                # Earlier parts stay written, and a command may have records in both.
+                # Earlier batches stay written, and a command may have records in both, so the outcome is
+                # unknown.
                 unknown = error if isinstance(error, StorageError) else StorageError(str(error))
                 unknown.maybe_applied = True
                 for _, rest in flights[number:]:
@@ -336,4 +361,4 @@ def _reads_of(records: list[Record]) -> columns.Batch:
 
 
 def _ignore(batch: columns.Batch, runs: Sequence[int]) -> None:
-    """Do nothing with a batch whose only run is answered."""
+    """A callback that does nothing, as a placeholder for ``Flight.done``."""
