@@ -1,7 +1,8 @@
-"""Background work: its one form, and the runner that starts, stops and reports all of it.
+"""The framework for background work, and the runner that starts, stops and reports all of it.
 
-A *worker* is a named loop. It goes on after any error, stops in order, and may tell its progress. A *job* is
-the simplest worker: one bounded step without a wait, and a rest after each step.
+A *worker* is a named asyncio loop. It continues after any error, is stopped when the node closes, and may
+report its progress. A *job* is the simplest worker: it repeats one bounded synchronous step, and sleeps
+between steps as its throttle (``pace.py``) demands.
 """
 
 from __future__ import annotations
@@ -34,12 +35,13 @@ class BackgroundJob:
     """A job that runs in short steps on the event loop.
 
     Attributes:
-        step: Does a bounded piece; True when there is more. Synchronous, so its invariants hold between
-            steps. If it raises ``ColdRead``, it is called again once the data is fetched.
-        idle_s: Length of the wait when there is nothing to do.
-        pace: Sets the rests between two steps.
-        step_bytes: The bytes that one step moves, for a pace that limits bytes.
-        part_done: Gives the progress from 0 to 1, if operators should see it.
+        step: Does a bounded amount of work, and returns True if more remains. It is synchronous, so other
+            tasks see only the states between steps. If it raises ``ColdRead``, it is called again once the
+            data is in the page cache.
+        idle_s: The wait after a step that has found nothing more to do.
+        pace: The throttle, which sets the sleep between two steps.
+        step_bytes: The bytes that one step moves, for a throttle with a rate limit.
+        part_done: Returns the progress from 0 to 1, if operators should see it.
     """
 
     name: str
@@ -52,7 +54,7 @@ class BackgroundJob:
 
 @dataclass(slots=True)
 class JobStatus:
-    """Counters of one job since the start; seconds are of work, not of waiting."""
+    """The counters of one job since the node's start. ``seconds`` counts working time, and not waits."""
 
     name: str
     steps: int = 0
@@ -62,7 +64,7 @@ class JobStatus:
 
 
 class WorkProgress(NamedTuple):
-    """Long work that is under way. ``left_ms`` follows from the speed so far, and is None at the start."""
+    """The progress of long-running work. ``left_ms`` is extrapolated, and is None at the start."""
 
     name: str
     percent: int = 0
@@ -70,7 +72,7 @@ class WorkProgress(NamedTuple):
 
     @classmethod
     def of(cls, name: str, part: float, taken_ns: int) -> WorkProgress:
-        """The progress of work of which a part from 0 to 1 is done."""
+        """Estimate the progress of work from the fraction that is done, and the time that it took."""
         part = min(max(part, 0.0), 0.99)
         return cls(name, int(100 * part), int(taken_ns * (1 - part) / part / 1e6) if part else None)
 
@@ -83,21 +85,21 @@ class BackgroundWorker(ABC):
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start the loop on the running event loop, unless it runs."""
+        """Start the loop on the running event loop, unless it is already running."""
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._keep_running(), name=self.status.name)
 
     async def stop(self) -> None:
-        """End the loop at its next wait."""
+        """Cancel the loop at its next ``await``."""
         await end(self._task)
 
     def progress(self) -> list[WorkProgress]:
-        """The work under way that an operator may wait for."""
+        """Return the work in progress that an operator may be waiting for."""
         return []
 
     @abstractmethod
     async def _run(self) -> None:
-        """The loop. After an error it is called again."""
+        """Run the loop. After an error this is called again."""
 
     def _on_error(self, error: Exception) -> float:
         """Prepare for the next call of ``_run``, and return the seconds until then."""
@@ -108,10 +110,10 @@ class BackgroundWorker(ABC):
             try:
                 return await self._run()
             except Exception as error:
-                # Any exception: a loop that ended would leave its work undone for good, unnoticed.
+                # Catch everything: a loop that ended would silently leave its work undone forever.
                 self.status.errors += 1
                 self.status.last_error, pause_s = str(error), self._on_error(error)
-                # A bug needs its traceback, the error of a disk or a link does not.
+                # Log a traceback for a bug, but not for a disk or network error.
                 trace = None if isinstance(error, SadikError | OSError) else error
                 text = "job %s failed, trying again in %.0f s: %s"
                 log.warning(text, self.status.name, pause_s, error, exc_info=trace)
@@ -133,17 +135,17 @@ class _JobWorker(BackgroundWorker):
     async def _run(self) -> None:
         job, status = self._job, self.status
         while True:
-            began_ns = self._now_ns()
+            started_ns = self._now_ns()
             try:
                 more = self._cold_reads.run_step(job.step)
             except ColdRead as cold:
-                job.pace.count(self._now_ns() - began_ns)
+                job.pace.count(self._now_ns() - started_ns)
                 await result_of(partial(self._cold_reads.fetch, cold))
                 continue
-            took_ns = self._now_ns() - began_ns
+            took_ns = self._now_ns() - started_ns
             status.steps += 1
             status.seconds += took_ns / 1e9
-            self._failures, self._busy_since_ns = 0, (self._busy_since_ns or began_ns) if more else None
+            self._failures, self._busy_since_ns = 0, (self._busy_since_ns or started_ns) if more else None
             await (job.pace.rest(took_ns, job.step_bytes) if more else asyncio.sleep(job.idle_s))
 
     def _on_error(self, error: Exception) -> float:
@@ -166,20 +168,20 @@ class BackgroundRunner:
 
     def statistics(self) -> list[JobStatus]:
         """One entry per worker, in order of start. Only jobs count steps and seconds."""
-        return [one.status for one in self._workers]
+        return [worker.status for worker in self._workers]
 
     def progress(self) -> list[WorkProgress]:
-        return [work for one in self._workers for work in one.progress()]
+        return [work for worker in self._workers for work in worker.progress()]
 
     async def stop(self) -> None:
-        await wait_all(one.stop() for one in reversed(self._workers))
+        await wait_all(worker.stop() for worker in reversed(self._workers))
 
 
 async def computed(compute: Callable[[Work, Done], None], work: Callable[[], _Result]) -> _Result:
-    """The result of work that ``Worker.compute`` does away from the event loop. Raises the work's OSError."""
-    found: list[_Result] = []
-    await result_of(partial(compute, lambda: found.append(work())))
-    return found[0]
+    """Run work off the event loop with ``Worker.compute``, and return its result or raise its OSError."""
+    results: list[_Result] = []
+    await result_of(partial(compute, lambda: results.append(work())))
+    return results[0]
 
 
 async def wait_all(work: Iterable[Awaitable[_Result]]) -> list[_Result]:

@@ -1,10 +1,11 @@
-"""Refuses a data directory into which a backup was copied wrongly.
+"""Startup checks that reject a data directory into which a backup was copied incorrectly.
 
-A backup that is copied over a directory leaves the newer segments in place. Their writes, deletes and flushes
-would win, so the node would serve the state that the operator wanted to undo.
+A backup that is copied over an existing directory leaves the newer segments in place. Their writes, deletes
+and flushes would win, so the node would serve the state that the operator wanted to undo.
 
-A backup writes a text into its ``FROM-BACKUP`` marks. The first start empties the mark after the check,
-because that start adds segments of its own, and may crash before it removes the mark.
+A backup marks each node's directory with a ``FROM-BACKUP`` file that contains a text. The first start
+truncates that file after the check. That start adds segments of its own, and may crash before it removes the
+file, so the check must not run twice.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _PROCESS_PREFIX: Final = "process-"
 
 
 def check_place(files: Files, directory: str) -> None:
-    """Refuse a whole backup, and a directory with a node's backup nested in it.
+    """Reject the backup of a whole cluster, and a directory with a node's backup nested inside it.
 
     Raises:
         WrongFormat: The directory is one of the two.
@@ -64,7 +65,7 @@ def is_unchecked(files: Files, directory: str) -> bool:
 
 
 def check_copy(files: Files, directory: str, engines: Iterable[str]) -> None:
-    """Refuse a directory that has other data beside that of a backup. This happens at its first start only.
+    """Reject a restored directory that also has other data. This is checked only at its first start.
 
     Args:
         engines: The names of all storage engines, which are also those of their directories.
@@ -97,5 +98,5 @@ def _leftovers(files: Files, log: str) -> list[str]:
     if manifest.generation != FIRST_GENERATION:
         # `cp -n` and `rsync -u` keep the manifest of the existing log.
         return [MANIFEST_FILE]
-    listed = {segment_name(one.header.number) for one in manifest.segments}
+    listed = {segment_name(segment.header.number) for segment in manifest.segments}
     return [name for name in files.names(log) if segment_number(name) is not None and name not in listed]

@@ -1,6 +1,11 @@
-"""The proof that nothing older is under way: no request, no message, and no hint with a value.
+"""A drain barrier: it establishes that no earlier request, message or hinted value is still in flight.
 
-Forgetting, eviction, the floor of a range removal and the pause of a bucket all need a part of it.
+Tombstone purging, eviction, range removals and bucket pauses each need some of these guarantees:
+
+- ``requests_ended`` waits until the requests that exist now have finished.
+- ``probe`` sends a ``Probe`` to other nodes on every lane. Each lane is FIFO, so the replies prove that all
+  earlier messages have arrived. The probe fails while either side holds hints with whole version sets.
+- ``drain`` waits for the work that may send version sets, and then probes.
 """
 
 from __future__ import annotations
@@ -19,16 +24,16 @@ from sadik.node.background import wait_all
 from sadik.node.repair.hints import HintStore
 
 Work = Callable[[], Collection[object]]
-"""Gives the pieces of one kind of work that are under way."""
+"""A callback that returns the items of one kind of work that are currently in flight."""
 ALL_ABSENT: Final = "*"
-"""As ``Probe.without``, stands for every node without a link."""
+"""The value of ``Probe.without`` that stands for every disconnected node."""
 
 
 class Probe(Packed, frozen=True, tag=2):
-    """A barrier behind all earlier messages of its lane. A node with hinted values refuses it.
+    """A barrier message, ordered after all earlier ones on its lane. A node with hinted values rejects it.
 
     Attributes:
-        without: The hints for this node do not count.
+        without: Hints for the node with this name are ignored.
     """
 
     without: str = ""
@@ -39,10 +44,11 @@ class _ProbeRequest(Packed, frozen=True):
 
 
 class Barrier:
-    """Waits for the work that this node has begun so far.
+    """Waits for the work that this node has started so far.
 
     Args:
-        batches: The batches that this node coordinates. A read among them may still repair other replicas.
+        batches: Returns the batches that this node coordinates. Reads count, because they may cause read
+            repair.
     """
 
     def __init__(self, peers: Peers, hints: HintStore, batches: Work) -> None:
@@ -56,7 +62,7 @@ class Barrier:
         self._drained_without = ""
 
     def track(self, work: Work) -> None:
-        """Make ``requests_ended`` wait for further client work, which sends no version set by itself."""
+        """Make ``requests_ended`` also wait for this client work, which sends no version sets by itself."""
         self._commands.append(work)
 
     @contextmanager
@@ -69,13 +75,13 @@ class Barrier:
             self._held.remove(token)
 
     async def requests_ended(self, timeout_ms: int) -> bool:
-        """Wait for the end of all requests and guards that exist now; False if the time is over first."""
+        """Wait until all requests and ``under_way`` blocks that exist now have ended; False on a timeout."""
         return await _ended([*self._senders, *self._commands], timeout_ms)
 
     async def drain(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
-        """Return once each value that this node has read so far is at the node that it is meant for.
+        """Return once every value that this node has read so far has reached the node that it is meant for.
 
-        Concurrent callers share one wait. Raises as ``probe``, also if the requests do not end.
+        Concurrent callers share one wait. Raises like ``probe``, and also if the requests do not end in time.
         """
         begun = self._drains_begun
         async with self._draining:
@@ -89,13 +95,13 @@ class Barrier:
             self._drain_done, self._drained, self._drained_without = self._drains_begun, others, without
 
     async def probe(self, others: Collection[NodeId], timeout_ms: int, without: str = "") -> None:
-        """Return once this node's messages have arrived. A link keeps their order, so a reply shows that.
+        """Return once all of this node's earlier messages to ``others`` have arrived.
 
         Raises:
-            SadikError: A node does not answer, or has a hint with a value for another node than ``without``.
+            SadikError: A node does not answer, or holds a hinted value for a node other than ``without``.
         """
         self.check_hints(without)
-        # A probe has the form of a step of eviction, because earlier versions know it as that.
+        # A probe is encoded as a step of eviction, because older versions know it only in that form.
         call, probe = self._peers.call, encode(_ProbeRequest(Probe(without)))
         await wait_all(
             call(node, Kind.EVICT, probe, timeout_ms=timeout_ms, lane=lane)
@@ -104,7 +110,7 @@ class Barrier:
         )
 
     def serve_probes(self) -> None:
-        """Answer probes, unless the caches already answer this kind of message."""
+        """Serve probes, unless the caches feature already serves EVICT messages."""
         if not self._peers.serves(Kind.EVICT):
             self._peers.serve(Kind.EVICT, self._answer)
 
@@ -113,7 +119,10 @@ class Barrier:
         return b""
 
     def check_hints(self, without: str = "") -> None:
-        """Answer a probe. Other hints only name a record, and read it when they leave."""
+        """Raise ``Unavailable`` if this node has hinted version sets to deliver, except to ``without``.
+
+        Key-only hints do not count, because they read their record only when they are delivered.
+        """
         if self._hints.has_sets and any(
             self._peers.is_up(owner) if without == ALL_ABSENT else node_of(owner) != without
             for owner in self._hints.waiting
@@ -121,6 +130,7 @@ class Barrier:
             raise Unavailable(f"node {self._peers.node} has hints to deliver")
 
 
-async def _ended(kinds: Sequence[Work], timeout_ms: int) -> bool:
-    earlier = [(pieces, work) for work in kinds if (pieces := {*work()})]
+async def _ended(sources: Sequence[Work], timeout_ms: int) -> bool:
+    """Wait until all items that are in flight now have finished; False on a timeout."""
+    earlier = [(outstanding, work) for work in sources if (outstanding := {*work()})]
     return await until(lambda: all(pieces.isdisjoint(work()) for pieces, work in earlier), timeout_ms)

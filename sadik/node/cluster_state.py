@@ -1,4 +1,4 @@
-"""Keeps membership, the layout and other small values of the cluster in the storage engine."""
+"""Persists membership, the layout and other small cluster state in the storage engine's system table."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class ClusterState:
     """Named values that survive a restart.
 
     Attributes:
-        stored: The values as of the start.
+        stored: The values that were read at startup.
         is_started: The sync service is running.
     """
 
@@ -31,13 +31,14 @@ class ClusterState:
 
     def store(self, name: str, data: bytes) -> None:
         if name == ALIVE and self._clock.wall_ms() < _CLOCK_SET_MS:
-            # With such a time stored, the next start would refuse the node as down for too long.
+            # If such a time were stored, the next start would reject the node as having been down too long.
             return
         ticket = self._engine.system_put(CLUSTER_PREFIX + name.encode(), data)
         if name in (LAYOUT, STAGED):
             self._layout_ticket = ticket
             if self.is_started:
-                # In every mode: a founder that has lost later layouts would serve as if it were alone.
+                # Sync in every durability mode. A founder that lost later layouts would serve as if it were
+                # alone.
                 self._sync.sync_soon()
 
     async def sync_layout(self) -> None:

@@ -58,11 +58,11 @@ def open_directory(
     """Lock the directory, check its identity record, and open the engines.
 
     Args:
-        identity: The record for an empty directory, of a node that joins a cluster.
+        identity: For a node that joins a cluster, the record to write into an empty directory.
     Raises:
-        DirectoryLocked: Another process has it.
-        WrongFormat: It is not this node's, not Sadik's, of a newer format or other features, too old, or a
-            wrong copy of a backup.
+        DirectoryLocked: Another process holds the lock.
+        WrongFormat: The directory belongs to another node or program, has a newer format or other features,
+            was out of use for too long, or is a wrongly copied backup.
         StorageError, OSError: It cannot be opened.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy

@@ -27,12 +27,12 @@ _Links = TypeVar("_Links", bound=StreamLinks)
 
 _HINT_TABLES = 65_536
 _FRAME_MARGIN = 1 << 20
-"""Room in a frame for names and headers, beside a version set of the greatest size."""
+"""The space in a frame for names and headers, in addition to a version set of the maximum size."""
 _GOSSIP_BYTES_MAX = 64 << 20
-"""The largest gossip message.
+"""The maximum size of a gossip message.
 
-The most buckets with the longest names take 45 MB. A node must accept that even if its version sets are
-limited to less, or it would never come up.
+The maximum number of buckets with the longest names takes 45 MB. A node must accept that even if its version
+sets are limited to less, or it could never join.
 """
 
 
@@ -44,7 +44,7 @@ def open_engine(
     entropy: Entropy,
     opener: Callable[[EngineSetup], Engine] | None = None,
 ) -> Engine:
-    """The configured storage engine on the node's directory."""
+    """Open the configured storage engine in the node's data directory."""
     name, segment_bytes = config.storage.engine, config.storage.segment_bytes_max
     directory = f"{config.data_directory}/{name}"
     opener = opener or opener_of(config.storage.engine, config.parts.engines)
@@ -60,11 +60,11 @@ def open_hint_engine(
     tables: int = _HINT_TABLES,
     opener: Callable[[EngineSetup], Engine] | None = None,
 ) -> Engine:
-    """The storage engine for hints, in a directory of its own.
+    """Open the storage engine for hints, in a directory of its own.
 
     Args:
-        tables: The number of tables in the engine's index. The hints of one owner share the first byte of
-            their place, so only many tables keep them in short runs.
+        tables: The number of tables in the engine's index. All hints for one node share the first byte of
+            their digest, so it takes many tables to keep each of them short.
     """
     segment_bytes = min(
         config.storage.segment_bytes_max, max(16 << 20, config.limits.set_bytes_max + (2 << 20))

@@ -1,14 +1,14 @@
-"""Degraded nodes, which leave the coordination to other replicas.
+"""Detects that this node is degraded, so that it can leave coordination to other replicas.
 
-A node is degraded if its disk takes no writes, its memory is full, its clock is off, or it is about to stop
+A node is degraded if its disk rejects writes, its memory is full, its clock is off, or it is about to stop
 (``node/takeover/handing_over.py``).
 
-A degraded node still works as a replica as far as it can, and the other replicas make the quorum. But the
-writes that it coordinates fail. So it steps aside (``node/takeover``), and tells the other nodes. A write is
-tried at another replica only if the refusal has done nothing, because a write with an unknown outcome might
-be done twice.
+A degraded node still serves as a replica as far as it can, and the other replicas make up the quorum. But the
+writes that it coordinates fail. So it demotes itself (``node/takeover``), and notifies the other nodes. It
+still coordinates keys that no other replica can.
 
-A degraded node coordinates if no other replica can.
+A failed write is retried at another replica only if it certainly had no effect (``is_refusal``), because a
+write with an unknown outcome might be applied twice.
 """
 
 from __future__ import annotations
@@ -31,28 +31,29 @@ from sadik.members.health import MemberHealth
 from sadik.node.data.store import Store
 
 UNREAD: Final = "nothing was read"
-"""The end of the error text of a read without a quorum. Another coordinator would fail, too.
-"""
+"""The suffix of the error message of a read without a quorum. Another coordinator would fail, too."""
 STOPS: Final = "the node stops"
 """The reason that a stopping node's status gives for being degraded."""
 _DISK_CHECK_NS: Final = 1_000_000_000
 """The time between two checks of a disk that has refused a write."""
 _REQUEST_ERRORS: Final = (CorruptRecord, Misrouted, QuotaReached, TooManyRequests)
-"""Refusals that say nothing about the node. Another node would refuse, too, and Misrouted is repeated anyway.
+"""Errors that do not indicate a problem of this node.
+
+Another node would return them, too, and ``Misrouted`` is retried anyway.
 """
 
 
 class NodeHealth:
-    """Finds out whether this node is degraded.
+    """Tracks whether this node is degraded, and which other nodes are.
 
     Attributes:
-        degraded: The nodes that are up and passed over, for any reason. Each change makes a new set.
-        troubled: The nodes that say that they are degraded.
-        trouble: The error with which this node refuses writes, if it is degraded itself.
-        is_stopping: This node is degraded for good.
+        degraded: The nodes that are up but demoted, for any reason. Each change creates a new set.
+        troubled: The nodes that report themselves as degraded.
+        trouble: The error with which this node rejects writes while it is degraded; otherwise None.
+        is_stopping: This node is shutting down, and stays degraded.
         node: This node.
         member_health: The clock offsets of the members.
-        on_change: Called when this node has become degraded or well.
+        on_change: Called when this node has become degraded, or has recovered.
     """
 
     def __init__(
@@ -82,16 +83,16 @@ class NodeHealth:
         return str(self.trouble or (STOPS if self.is_stopping else ""))
 
     def look(self) -> None:
-        """Find out whether this node is degraded now. This takes some microseconds."""
+        """Check the clock, disk and memory, and call ``on_change`` on a change. This takes microseconds."""
         now_ns = self.clock.monotonic_ns()
         self.trouble = self._clock_trouble() or self._disk_trouble(now_ns) or self._memory_trouble()
-        seen = self.trouble is not None, self.is_stopping
-        if seen != self._seen:
-            self._seen = seen
+        state = self.trouble is not None, self.is_stopping
+        if state != self._seen:
+            self._seen = state
             self.on_change()
 
     def note_stop(self) -> None:
-        """This node is about to stop."""
+        """Mark this node as about to stop."""
         self.is_stopping = True
         self.look()
 
@@ -110,12 +111,12 @@ class NodeHealth:
         return memory.error() if memory.is_full else None
 
     def _disk_trouble(self, now_ns: int) -> StorageError | None:
-        """The latest refusal of the disk, until a write succeeds or the engine says that one would."""
-        found = self._store.refusal
-        if found is None:
+        """Return the disk's latest write error, until a write succeeds or the engine is writable again."""
+        refusal = self._store.refusal
+        if refusal is None:
             return None
-        if found is not self._last:
-            self._last, self._checked_ns = found, now_ns
+        if refusal is not self._last:
+            self._last, self._checked_ns = refusal, now_ns
         elif now_ns - self._checked_ns > _DISK_CHECK_NS:
             self._checked_ns = now_ns
             engine = self._store.engine
@@ -125,7 +126,7 @@ class NodeHealth:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Whether a coordinator has done nothing, for a reason that need not hold for another replica."""
+    """Return True if a coordinator's error had no effect, and another replica might succeed instead."""
     return (
         isinstance(error, Unavailable | StorageError)
         and not isinstance(error, _REQUEST_ERRORS)

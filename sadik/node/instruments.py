@@ -12,7 +12,7 @@ from sadik.node.quorums.staleness import OPERATIONS, LastHour
 REPLICA_SECONDS: Final = tuple(
     round(step * 10.0**power, 9) for power in range(-5, 1) for step in (1, 1.5, 2.2, 3.3, 4.7, 6.8)
 )
-"""Upper bounds, 10 us to 6.8 s, close enough to each other to predict from."""
+"""Histogram bounds from 10 us to 6.8 s, fine enough for the predictions of ``quorums/staleness.py``."""
 
 
 class CoordinatorInstruments:
@@ -46,7 +46,7 @@ class CoordinatorInstruments:
             labels=("operation",),
         )
         names = {quorum.READ: "read", quorum.WRITE: "write", quorum.DISK: "disk"}
-        self.replica_seconds = {what: self.replicas.labels(name) for what, name in names.items()}
+        self.replica_seconds = {share_kind: self.replicas.labels(name) for share_kind, name in names.items()}
         self.stale_reads = registry.counter(
             "sadik_stale_reads_total",
             "Reads answered without a write that had begun before, as a later answer of another "
@@ -97,12 +97,12 @@ class CoordinatorInstruments:
         self.last_hour = LastHour(self._staleness_counts)
 
     def _staleness_counts(self) -> list[int]:
-        """Reads, stale reads, and the histogram of replicas' times for each operation."""
+        """Return the counts of reads and stale reads, and then each operation's replica latency histogram."""
         times = [count for operation in OPERATIONS for count in self.replicas.labels(operation).counts]
         return [sum(self.read_seconds.counts), int(self.stale_reads.value), *times]
 
     def count_confirmed(self, is_confirmed: bool, took_ns: int, reads: int, writes: int) -> None:
-        """Count operations for which the owner of an exact partition has asked its majority."""
+        """Record the operations for which a strongly consistent partition's leader has asked its majority."""
         (self.done if is_confirmed else self.missed).value += reads + writes
         if reads:
             self.read_seconds.observe(took_ns / 1e9, reads)

@@ -1,9 +1,9 @@
-"""The start of a node on an empty directory: it learns its cluster's identity before it writes anything.
+"""Bootstrap of a node on an empty directory: it learns its cluster's identity before it writes anything.
 
-The node asks its seeds. If they have no cluster, or there are none, the node may still be a member that has
-lost its disk. Members dial a peer that is down at least every two seconds, so the node listens for
-``rejoin_wait_ms`` before it founds a cluster. A network partition can outlast that wait. The founder then
-refuses the dials of its former cluster, and ``sadik doctor`` reports them.
+The node asks its seeds. If they have no cluster, or there are no seeds, the node may still be a member that
+has lost its disk. Members dial a peer that is down at least every two seconds, so the node listens for
+``rejoin_wait_ms`` before it founds a new cluster. A network partition can outlast that wait. The founder then
+rejects the connections of its former cluster, and ``sadik doctor`` reports them.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ async def join_cluster(
     """Find the cluster of a new directory through the seeds or former peers, or decide to found one.
 
     Returns:
-        The identity record, not written yet, and the cluster's shared state (members, layout, buckets), empty
-        for a founder; ``(None, {})`` for a directory that has a record, or with nobody to ask.
+        The identity record, not written yet, and the cluster's shared state (members, layout, buckets), which
+        is empty for a founder. ``(None, {})`` if the directory has a record, or if there is no node to ask.
     """
     files, clock, entropy = environment.files, environment.clock, environment.entropy
     # Former peers can find the node only at its old address.
@@ -99,7 +99,8 @@ async def join_cluster(
     finally:
         await transport.stop()
     if not isinstance(answer, JoinAnswer):
-        # The founder alone would acknowledge writes of which there is one copy.
+        # If other nodes are waiting to join, wait for a layout with them. Alone, the founder would
+        # acknowledge writes that have only one copy.
         return msgspec.structs.replace(record, await_layout=config.await_layout or bool(answer)), {}
     record = identity.joined(
         record,

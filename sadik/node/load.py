@@ -1,7 +1,7 @@
 """Measures the load of this process, and remembers its recent bottlenecks for ``sadik doctor``.
 
-A late tick shows event loop lag. The CPU time since the last tick tells why: either the node had too much
-work, or it did not run, because of a CPU quota or a disk.
+A late timer tick reveals event loop lag. The CPU time since the previous tick shows the cause: either the
+node had too much work, or it was not running, because of a CPU quota or a wait for the disk.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from sadik.node.coordinator.waking import STALL_NS, TICK_NS
 Bottleneck = Literal["overload", "hot_key", "large_command", "rewrite", "cold_disk", "slow_node"]
 
 REWRITE_BYTES: Final = 512 * 1024
-"""The doctor names a longer value that is stored again for a small change.
+"""``sadik doctor`` reports a value above this size that is rewritten as a whole for a small change.
 
-The fast path leaves such an APPEND to its handler, which reports it.
+The fast path leaves such an APPEND to its handler, which records it.
 """
 _TARGET_NS: Final = 100_000_000
 _BUSY_LAG_NS: Final = 8_000_000
-"""A greater moving average of the lag makes a node busy."""
+"""A node is busy if the moving average of its lag exceeds this."""
 _BUSY_NS: Final = 3_000_000_000
 _STARVED_LAG_NS: Final = 20_000_000
 _STARVED_CPU_SHARE: Final = 0.35
 _FROZEN_CPU_SHARE: Final = 0.05
-"""A stall with more CPU time was caused by the node's own work, even if it shared its core."""
+"""A stall with a greater share of CPU time was caused by the node's own work, even on a shared core."""
 _TICKS_KEPT: Final = 32
 _RECENT_NS: Final = 60_000_000_000
 _COLD_READS: Final = 500
-"""With more cold reads and major page faults in the kept ticks, the disk is a bottleneck."""
+"""The disk is a bottleneck if the recent ticks saw more cold reads and major page faults than this."""
 _NAME_BYTES_MAX: Final = 100
 
 
@@ -114,13 +114,13 @@ class LoadMonitor:
         return self._usage()[0] - self._last[1] < _FROZEN_CPU_SHARE * gap_ns
 
     def read_delay_ns(self) -> int:
-        """The time for which event loop lag may have kept the input that is read now in its socket."""
+        """Estimate how long event loop lag has delayed the input that is being read from its socket now."""
         if self._last is None:
             return 0
         return max(0, self.clock.monotonic_ns() - self._previous_tick_ns - 2 * TICK_NS)
 
     def note_backlog(self) -> None:
-        """Admitted commands wait long for their turn."""
+        """Mark the node as busy, because admitted commands are waiting long to be run."""
         self.is_busy, self._busy_until_ns = True, self.clock.monotonic_ns() + _BUSY_NS
 
     def note_queueing(self, waited_ns: int) -> None:
@@ -132,7 +132,7 @@ class LoadMonitor:
         self._shed.value += count
 
     def note_shedding(self, until_ns: int) -> None:
-        """A queue sheds until then, because many of its clients time out."""
+        """Record that a queue sheds load until the given time, because many of its clients time out."""
         self._shed_until_ns = max(self._shed_until_ns, until_ns)
         self.note("overload")
 
@@ -143,7 +143,7 @@ class LoadMonitor:
         self._bottlenecks[kind] = self.clock.monotonic_ns(), detail
 
     def note_rewrite(self, bucket: bytes, key: bytes, size: int) -> None:
-        """A command has stored a value above ``REWRITE_BYTES`` again."""
+        """Record that a command has rewritten a whole value of more than ``REWRITE_BYTES``."""
         self.note("rewrite", f"all {size >> 10} KiB of {describe_key(bucket, key)}")
 
     def bottlenecks(self) -> dict[str, str]:

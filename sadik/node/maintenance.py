@@ -19,15 +19,19 @@ from sadik.storage.service import SyncService
 _MAINTENANCE_STEP_BYTES = 256 * 1024
 _MAINTENANCE_IDLE_S = 1.0
 _MAINTENANCE_SHARE_MIN = 0.2
-"""The least share of time for compaction under load. If compaction falls behind, the disk fills."""
+"""The minimum share of time for compaction under load. If compaction falls behind, the disk fills."""
 _DEBT_START = 1.5
 _DEBT_FULL = 1.7
-"""Compaction is behind once the log exceeds the first multiple of the live data by a segment.
+"""Thresholds of the compaction debt, as multiples of the live data.
 
-Its share of the time then rises, and is greatest at the second multiple plus two segments.
+Compaction is behind (in *debt*) once the log exceeds ``_DEBT_START`` times the live data plus one segment.
+Its share of the time then rises, and peaks at ``_DEBT_FULL`` times the live data plus two segments.
 """
 _PEAK_HALF_LIFE_NS = 60_000_000_000
-"""The live data counts at its recent peak. After a mass delete the log is too large, but it does not grow."""
+"""Debt is measured against the decaying peak of the live data.
+
+After a mass delete the log is too large, but that is not urgent, because it does not grow.
+"""
 _DEBT_SHARE_MAX = 0.9
 _DEBT_STEP_NS_MAX = 50_000_000
 _DEBT_STEPS_MAX = 256
@@ -35,18 +39,18 @@ _DEBT_INTERVAL_NS = 100_000_000
 _SYNC_POLL_NS = 2_000_000
 _GARBAGE_IDLE_S = 60.0
 _GARBAGE_SHARE = 0.02
-"""The share of time for the garbage collector's walk through all keys, which nobody waits for."""
+"""The share of time for the garbage collector's scan of all keys, which nothing waits for."""
 _EXPIRED_IDLE_S = 1.0
 _EXPIRED_SHARE_MIN = 0.5
-"""The least share of time for expiry under load. It must keep up with the writes of clients."""
+"""The minimum share of time for expiry under load. It must keep up with the writes of clients."""
 CATCH_UP_SHARE = 0.1
-"""The most time for each job that follows a start or an outage, while clients send many requests."""
+"""The maximum share of time for each catch-up job after a start or an outage, under heavy client load."""
 _TREES_IDLE_S = 1.0
 _EXPIRY_IDLE_S = 60.0
 
 
 class Compaction:
-    """Paces an engine's background work, and takes time from clients when it falls behind their writes.
+    """Throttles an engine's compaction, and gives it more time when it falls behind the clients' writes.
 
     Args:
         rate: The limit in bytes per second while compaction keeps up.
@@ -67,12 +71,12 @@ class Compaction:
 
     def step(self) -> bool:
         """Do one step, or several in a row while in debt; True if there is more to do."""
-        began_ns = self._now_ns()
-        if began_ns - self._measured_ns >= _DEBT_INTERVAL_NS:
-            self._measure_debt(began_ns)
+        started_ns = self._now_ns()
+        if started_ns - self._measured_ns >= _DEBT_INTERVAL_NS:
+            self._measure_debt(started_ns)
         # A busy event loop calls this rarely, so the share must also set the length of the step.
         share = self._debt * _DEBT_SHARE_MAX
-        until_ns = began_ns + min(_DEBT_STEP_NS_MAX, (began_ns - self._ended_ns) * share / (1 - share))
+        until_ns = started_ns + min(_DEBT_STEP_NS_MAX, (started_ns - self._ended_ns) * share / (1 - share))
         maintain = partial(self._engine.maintain, _MAINTENANCE_STEP_BYTES)
         for _ in range(_DEBT_STEPS_MAX):
             has_work = self._cold_reads.in_step(maintain)
@@ -83,23 +87,23 @@ class Compaction:
         # More CPU time does not help while compaction waits for the disk, so writers must wait for it too.
         self._sync.set_backpressure(wants_sync and self._debt == 1)
         if wants_sync:
-            # Compaction deletes its sources only after its output is durable, in every mode. The sync takes
-            # milliseconds: a wait as long as when there is nothing to do would let garbage pile up.
+            # In every sync mode, compaction deletes its input only after its output is durable. The fsync
+            # takes milliseconds, so the job reports more work: its long idle wait would let garbage pile up.
             self._sync.sync_soon()
             if self._debt and not has_work:
-                # Without its rate limit, the job would poll without any rest.
+                # In debt there is no rate limit, so the job would otherwise poll without sleeping.
                 self._pace.pause(_SYNC_POLL_NS)
             has_work = True
         return has_work
 
     def _measure_debt(self, now_ns: int) -> None:
         """Set the debt, which rises from 0 to 1 as the log approaches its planned size."""
-        figures = self._engine.statistics()
+        statistics = self._engine.statistics()
         decay = 0.5 ** ((now_ns - self._measured_ns) / _PEAK_HALF_LIFE_NS)
-        self._peak_bytes = max(figures.live_bytes, self._peak_bytes * decay)
+        self._peak_bytes = max(statistics.live_bytes, self._peak_bytes * decay)
         start = _DEBT_START * self._peak_bytes + self._segment_bytes
         span = (_DEBT_FULL - _DEBT_START) * self._peak_bytes + self._segment_bytes
-        self._debt, self._measured_ns = min(1.0, max(0.0, (figures.stored_bytes - start) / span)), now_ns
+        self._debt, self._measured_ns = min(1.0, max(0.0, (statistics.stored_bytes - start) / span)), now_ns
         self._pace.share_min = max(_MAINTENANCE_SHARE_MIN, self._debt * _DEBT_SHARE_MAX)
         if (rate := 0 if self._debt else self._rate) != self._pace.bytes_per_second_max:
             self._pace.limit(rate)
@@ -113,7 +117,7 @@ def scan_jobs(
     admission: AdmissionController,
     update_horizon: Callable[[], None],
 ) -> Iterator[BackgroundJob]:
-    """The jobs of expiry and of the full scan. The scan is slow unless the trees or expiry wait for it."""
+    """Yield the jobs of expiry and of the full scan, which is slow unless the trees or expiry need it."""
 
     def with_horizon(step: Callable[[], bool]) -> bool:
         update_horizon()

@@ -65,11 +65,11 @@ def load_policy(kind: str, name: str) -> Any:
     Raises:
         InvalidRequest: It is not installed, is of another kind, or cannot be imported or instantiated.
     """
-    found, base = parts.POLICIES.load(name), KINDS[kind]
-    if not (isinstance(found, type) and issubclass(found, base)):
+    policy_class, base = parts.POLICIES.load(name), KINDS[kind]
+    if not (isinstance(policy_class, type) and issubclass(policy_class, base)):
         raise InvalidRequest(f"{kind} {name!r} must be a subclass of {__name__}.{base.__name__}")
     try:
-        return found()
+        return policy_class()
     except Exception as error:
         raise InvalidRequest(
             f"{kind} {name!r} cannot be instantiated: {type(error).__name__}: {error}"

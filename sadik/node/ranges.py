@@ -1,4 +1,4 @@
-"""Ranges of digests, as engines scan them: greater than one digest, and not above another one.
+"""Ranges of digests in the form that engines scan: an exclusive lower and an inclusive upper bound.
 
 This module is compiled (``ranges.pxd``).
 """
@@ -20,13 +20,14 @@ _ENDINGS: Final = [bytes((byte,)) + _LAST_HALF for byte in range(256)]
 
 
 def digest_range(number: int, bits: int, stop_number: int | None = None) -> tuple[bytes, bytes]:
-    """The range of all digests that begin with the ``bits`` bits of ``number``.
+    """Return the range of all digests that begin with the ``bits`` bits of ``number``.
 
     Args:
-        stop_number: The range goes on up to the digests that begin with this number, without them.
+        stop_number: Extend the range up to, but excluding, the digests that begin with this number.
 
     Returns:
-        The digest before the range, empty if the range begins with the very first one; and the last digest.
+        The digest before the range, or ``b""`` if the range begins with the very first one; and the last
+        digest of the range.
     """
     rest = _BITS - bits
     first = number << rest
@@ -36,7 +37,7 @@ def digest_range(number: int, bits: int, stop_number: int | None = None) -> tupl
 
 
 def partition_ranges(partitions: Sequence[int], bits: int) -> Iterator[tuple[bytes, bytes]]:
-    """The digest ranges of one or more partitions that a peer has asked for. Adjacent ones are one range.
+    """Yield the digest ranges of the partitions that a peer has requested, joining adjacent ones.
 
     Raises:
         ProtocolError: The partitions are unsorted, or out of range.
@@ -53,7 +54,7 @@ def partition_ranges(partitions: Sequence[int], bits: int) -> Iterator[tuple[byt
 
 
 def range_of(digest: bytes) -> tuple[bytes, bytes]:
-    """The range of the elements of a key. They begin with the first half of the key's digest.
+    """Return the digest range of a key's elements, which share the first half of the key's digest.
 
     No element has the key's own digest.
     """

@@ -20,7 +20,7 @@ class Amount(NamedTuple):
 
 
 class Room(NamedTuple):
-    """The memory and the disk of a node. All of its processes share them.
+    """The memory and disk capacity of a node. All of its processes share it.
 
     Attributes:
         memory_max_bytes: 0 without a limit.
@@ -34,7 +34,7 @@ class Room(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """The room of a process' node, and the data that the process holds."""
+    """The capacity of a process's node, and the data that the process holds."""
 
     room: Room
     held: Amount
@@ -54,7 +54,7 @@ class UsageMeter:
         self._engine, self._memory = engine, memory
 
     def usage(self, bucket: Bucket | None = None) -> Usage:
-        """The room, and the data of one bucket or of all."""
+        """Return the node's capacity, and the amount of data in one bucket or in all."""
         statistics, free = self._engine.statistics(), None
         with suppress(OSError):
             free = self.disk_free_bytes()

@@ -1,4 +1,9 @@
-"""Buckets whose keys are not placed by their digests alone: by tags, by slots, or all in one partition."""
+"""Key placement: buckets whose keys get their partition from something other than the hash of the key.
+
+The partition may follow from a key's hash tag or its Redis Cluster slot, or all keys may share one partition
+(``together``). A converted bucket also mixes its generation into the digests. The registry encodes these
+choices as *rules*, which the digest kernel applies to each batch.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +24,11 @@ class KeyPlacement:
     """The rules by which buckets place their keys, encoded for ``kernels.digest.apply_tags``.
 
     Args:
-        partitions: Q of the cluster.
-        has_slots: The numbered databases have slots unless an operator has switched them off.
-        hasher: The hash of the cluster; None for BLAKE3.
+        partitions: The number of partitions in the cluster (Q).
+        has_slots: The numbered databases use slots unless an operator has switched them off.
+        hasher: The cluster's hash function; None for BLAKE3.
     Attributes:
-        slots_by_default: The buckets that have slots before any properties are stored.
+        slots_by_default: The buckets that use slots before any of their properties are stored.
     """
 
     def __init__(self, partitions: int = 1, *, has_slots: bool = False, hasher: Hasher | None = None) -> None:
@@ -34,7 +39,7 @@ class KeyPlacement:
         self._entries = {prefix: [(_BY_SLOTS, prefix)] for prefix in prefixes}
 
     def rule(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bytes:
-        """The rule of one bucket; empty if digests alone place its keys."""
+        """Return the encoded rule of one bucket; empty if the plain hash places its keys."""
         return self._joined(_entries(prefix, properties, generation))
 
     def note(self, prefix: bytes, properties: BucketProperties, generation: int = 0) -> bool:
@@ -50,8 +55,8 @@ class KeyPlacement:
 
     def _joined(self, entries: Iterable[tuple[int, bytes]]) -> bytes:
         lists: list[list[bytes]] = [[], [], [], [], []]
-        for way, entry in entries:
-            lists[way].append(entry)
+        for method, entry in entries:
+            lists[method].append(entry)
         _, tags, slots, together, rest = map(b"".join, lists)
         for earlier in (together, slots):
             rest = earlier + (rest and b"\0" + rest)
@@ -60,11 +65,11 @@ class KeyPlacement:
 
 def _entries(prefix: bytes, properties: BucketProperties, generation: int) -> list[tuple[int, bytes]]:
     shuffled = (_SHUFFLED, prefix + (generation & 0xFFFF).to_bytes(2, "big") if generation else b"")
-    return [one for one in (_entry(prefix, properties), shuffled) if one[1]]
+    return [candidate for candidate in (_entry(prefix, properties), shuffled) if candidate[1]]
 
 
 def _entry(prefix: bytes, properties: BucketProperties) -> tuple[int, bytes]:
-    """The way in which a bucket places its keys, and its entry in the rules. Slots include tags."""
+    """Return a bucket's placement method, and its entry in the rules. Slots also honour hash tags."""
     if properties.together:
         return _TOGETHER, prefix + (properties.partition or 0).to_bytes(2, "big")
     if properties.slots:

@@ -1,10 +1,13 @@
-"""Finds the flushes whose entry in the system table was lost in a power cut.
+"""Crash recovery of flushes whose entry in the system table was lost in a power failure.
 
-A power cut may keep a record and lose the entry before it that gave the bucket its space (written by FLUSHDB,
-or by the bucket's first write). Such a record would not be found, and compaction would drop it. It proves
-that the space was the bucket's, and that the bucket's older spaces were truncated. The floor becomes the
-newest stamp in those, which the truncation's was not below. It must not be higher: the floor is shared, and
-other nodes have acknowledged writes that this one has lost.
+FLUSHDB, and a bucket's first write, store an entry that assigns the bucket a new *space* in the engine. A
+power failure may lose that entry, but keep later records in the new space. Such an *orphan* space would never
+be read, and compaction would drop it.
+
+Its records prove that the space belongs to the bucket, and that the bucket's older spaces were flushed. So at
+startup the registry redoes the flush. The flush timestamp becomes the newest timestamp in the older spaces,
+which is a lower bound of the original one. It must not be higher: the flush timestamp is gossiped, and other
+nodes have acknowledged writes that this node has lost.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ _PAGE_BYTES: Final = 16 * 1024 * 1024
 def flushed_again(
     engine: Engine, orphans: Collection[int], bucket_of: Callable[[bytes], Bucket]
 ) -> Iterator[Bucket]:
-    """The buckets that own some spaces without an entry, each with that space and its floor.
+    """Yield a copy of each bucket that owns an orphan space, with that space and a new flush timestamp.
 
     Cost: reads one record of each space that compaction has not emptied yet, and all records of a bucket that
     has lost its entry.
@@ -39,11 +42,13 @@ def flushed_again(
             continue
         known = bucket_of(name)
         if space > max(known.space, known.staged.space):
-            # A staged copy may have values from after the flush.
-            older = [one for one in numbers[:-1] if one == known.space or one != known.staged.space]
+            # Skip a conversion's staged copy, which may have values from after the flush.
+            older = [
+                number for number in numbers[:-1] if number == known.space or number != known.staged.space
+            ]
             flushed = copy(known)
             flushed.space = space
-            flushed.floor = max([known.floor, *(stamp_greatest(engine, one) for one in older)])
+            flushed.floor = max([known.floor, *(stamp_greatest(engine, number) for number in older)])
             yield flushed
 
 
@@ -59,7 +64,7 @@ def _bucket_name_of(engine: Engine, space: int) -> bytes:
 
 
 def stamp_greatest(engine: Engine, space: int) -> int:
-    """The greatest stamp in a space and that of its elements, 0 for none. Cost: a walk through its keys."""
+    """Return the greatest timestamp of a space's keys and elements, or 0. This scans all of them."""
     greatest = 0
     for part in (space, space | ELEMENTS):
         after = b""

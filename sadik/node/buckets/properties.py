@@ -14,7 +14,7 @@ from sadik.node.buckets.quorum_names import Quorum
 
 SIBLINGS_CEILING: Final = 64
 LIMIT_MAX: Final = 1 << 60
-"""Greatest limit of requests a second, or of bytes."""
+"""The highest allowed quota, in requests per second or in bytes."""
 _NAME_CHARACTERS_MAX: Final = 255
 
 Policy = Literal[
@@ -29,36 +29,37 @@ Policy = Literal[
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=False):
-    """Properties of a bucket; None takes the cluster's default.
+    """The properties of a bucket. None selects the cluster's default.
+
+    Properties that may be unset are omitted while they are off, so that older versions can read the rest.
 
     Attributes:
-        n: Replicas wanted, or those in each site as text (``members/copies.py``); the effective number is at
-            most the nodes of the layout.
-        r, w: Quorum sizes, ``local`` or ``each`` (``quorum_names.py``); None is the majority of the
-            effective n.
-        pr, pw: Primaries among them; None is 0.
-        lww: Keep only the newest value at merge (last writer wins).
-        ttl_ms: Time to live of values written without their own, None for ever.
-        siblings_max: Client writes that would leave more siblings are refused.
-        tags: The part of a key in its first braces decides the partition. It is true or absent, so that
-            earlier versions can read the document.
-        slots: The slot of a key in Redis Cluster decides the partition; true, or not there. In a change,
-            false switches slots off, and a missing value leaves them as they are.
-        consistent: The bucket is exact (``features/consistent``); true, or not there, like ``slots``.
-        together: All keys lie in one partition, whatever their tags and slots; true, or not there, like
+        n: The number of replicas, or the replicas per site as text (``members/copies.py``). The effective
+            number is at most the number of nodes in the layout.
+        r, w: Quorum sizes, ``local`` or ``each`` (``quorum_names.py``); None is a majority of the effective
+            n.
+        pr, pw: How many of these replies must come from primaries; None is 0.
+        lww: A merge keeps only the newest value (last write wins).
+        ttl_ms: The TTL of values that are written without one; None for no expiry.
+        siblings_max: Client writes that would leave more siblings are rejected.
+        tags: A key's hash tag, the part in its first braces, determines its partition. True or unset.
+        slots: A key's Redis Cluster slot determines its partition. True or unset. In a change, false switches
+            slots off, and an unset value leaves them as they are.
+        consistent: The bucket is strongly consistent (``features/consistent``). True or unset, like
             ``slots``.
-        partition: The partition of a bucket that is together. If a change names none, the node chooses it.
+        together: All keys are in one partition, whatever their tags and slots. True or unset, like ``slots``.
+        partition: The partition of a bucket with ``together``. If a change names none, the node chooses it.
         updates: The coordinator of a key's updates (``node/coordinator/routing.py``). ``spread``: the key's
             first live primary. ``one``: the same node for all keys, while each node holds all keys.
-            ``anywhere``: any node that holds the key, so two clients may get the same number. Not there:
+            ``anywhere``: any replica of the key, so two clients may get the same number from INCR. Unset:
             ``spread``, until a transaction needs ``one`` (``features/keyspace/one_coordinator.py``).
-        requests_per_second, bytes_max: Limits for all clients of the cluster together
-            (``features/access/quotas.py``); a number, or absent.
-        resolver: The name of the function that makes one value of siblings (``causality/resolvers.py``). Not
-            there: readers see the newest.
-        evict: At ``bytes_max`` the bucket drops its coldest keys, and refuses no write (``features/caches``);
-            true, or not there. It also drops keys when a node's memory is nearly full.
-        eviction: The keys that ``evict`` drops, as in ``maxmemory-policy`` of Redis. Not there: allkeys-lru.
+        requests_per_second, bytes_max: Quotas for all clients of the cluster together
+            (``features/access/quotas.py``). A number or unset.
+        resolver: The name of the function that reduces siblings to one value (``causality/resolvers.py``).
+            Unset: readers see the newest.
+        evict: The bucket is a cache (``features/caches``). At ``bytes_max`` it evicts its coldest keys
+            instead of rejecting writes. It also evicts when a node's memory is nearly full. True or unset.
+        eviction: Which keys are evicted, as in Redis's ``maxmemory-policy``. Unset: allkeys-lru.
         home: The site whose replicas run all commands, as long as one of them is up.
     """
 
@@ -86,7 +87,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
 
 DEFAULTS: Final = BucketProperties()
 PLACEMENT_PROPERTIES: Final = ("tags", "slots", "together", "partition", "consistent")
-"""The properties that decide on the digests of a bucket's keys, or on its replication protocol."""
+"""The properties that determine the digests of a bucket's keys, or its replication protocol."""
 
 
 def policy_of(properties: BucketProperties) -> str:
@@ -94,14 +95,15 @@ def policy_of(properties: BucketProperties) -> str:
 
 
 def keeps_some_keys(properties: BucketProperties) -> bool:
-    """Whether a cache evicts only keys with a time to live."""
+    """Return True if a cache evicts only keys with a TTL."""
     return policy_of(properties).startswith("volatile")
 
 
 def are_updates_anywhere(properties: BucketProperties) -> bool:
     """Return True if each replica of a key may coordinate its updates.
 
-    A ``volatile`` policy overrides that, because a key's coordinator orders its eviction and a PERSIST.
+    A ``volatile`` eviction policy overrides that, because one coordinator must order a key's eviction and a
+    PERSIST.
     """
     return properties.updates == "anywhere" and not keeps_some_keys(properties)
 
@@ -112,7 +114,7 @@ def has_several_coordinators(properties: BucketProperties) -> bool:
 
 
 def check_properties(properties: BucketProperties) -> None:
-    """Raise ``InvalidRequest`` naming the property that is out of range, or does not go with another one."""
+    """Raise ``InvalidRequest`` naming the property that is out of range, or conflicts with another one."""
     check_copies(properties.n)
     if properties.ttl_ms is not None and not 1 <= properties.ttl_ms <= 1 << 48:
         raise InvalidRequest(f"ttl_ms must be 1 to 2**48, not {properties.ttl_ms}")
@@ -131,7 +133,7 @@ def check_properties(properties: BucketProperties) -> None:
 
 
 def conflicts(properties: BucketProperties) -> Iterator[tuple[str, str]]:
-    """Yield each property that does not go with another one, and the reason.
+    """Yield each property that conflicts with another one, and the reason.
 
     If concurrent changes cause a conflict, the yielded property is reset. It is never one that moves data.
     """

@@ -19,8 +19,8 @@ _Document = TypeVar("_Document")
 class _Properties(BucketProperties, frozen=True, forbid_unknown_fields=True):
     """Bucket properties as users write them.
 
-    Copies by site are an object, and sizes and times may have units. ``use`` is ignored, so an answer can be
-    sent back.
+    Replica counts by site are a JSON object, and sizes and times may have units. ``use`` is ignored, so that
+    a client can send a response back unchanged.
     """
 
     n: int | dict[str, int] = 3  # type: ignore[assignment]
@@ -72,7 +72,7 @@ def properties_document(properties: BucketProperties) -> dict[str, Any]:
 
 
 def decode_document(body: bytes, kind: type[_Document], fault: str) -> _Document:
-    """JSON from a client, as ``from_json`` reads it.
+    """Decode a client's JSON with ``from_json``.
 
     Raises:
         InvalidRequest: The document is invalid. The message begins with ``fault``.

@@ -1,6 +1,7 @@
-"""Calls the resolvers of buckets (``causality/resolvers.py``), and turns their failures into clear errors.
+"""Calls the conflict resolvers of buckets (``causality/resolvers.py``), and reports their failures clearly.
 
-A node that lacks a resolver still stores and repairs its bucket. Only a read of siblings fails there.
+A node that lacks a bucket's resolver still stores and repairs that bucket. Only its reads of keys with
+siblings fail.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Resolvers:
         self._logged: set[str] = set()
 
     def resolve(self, bucket: Bucket, siblings: Callable[[], list[versions.Value]]) -> bytes | None:
-        """The one value for the siblings of a key; None without siblings, and with the default resolver.
+        """Reduce a key's siblings to one value; None with fewer than two, or with the default resolver.
 
         Raises:
             InvalidRequest: The resolver is missing, has raised an error, or has returned no bytes.
@@ -44,7 +45,7 @@ class Resolvers:
         return self._call(name, [value.payload for value in values])
 
     def resolve_or_none(self, bucket: Bucket, payloads: list[bytes]) -> bytes | None:
-        """The one value for some siblings; None with the default resolver, and with one that fails."""
+        """Reduce siblings to one value; None with the default resolver, or if the resolver fails."""
         with suppress(InvalidRequest):
             return self._call(name, payloads) if (name := bucket.properties.resolver) else None
         return None

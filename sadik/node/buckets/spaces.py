@@ -1,4 +1,7 @@
-"""The engine's spaces that a scan of the buckets with one N must skip."""
+"""Lists the engine's spaces that a scan must skip to read only the buckets with one N.
+
+A *space* is the number under which the engine stores a bucket's records (``registry.py``).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from sadik.node.buckets.registry import ELEMENTS, BucketRegistry
 
 
 class SkippedSpaces:
-    """Spaces of the buckets with another N, cached until any bucket changes."""
+    """Computes the spaces to skip for each N, and caches them until any bucket changes."""
 
     def __init__(self, buckets: BucketRegistry) -> None:
         self.buckets = buckets
@@ -15,9 +18,9 @@ class SkippedSpaces:
         self._found: dict[Copies, list[int]] = {}
 
     def for_copies(self, n: Copies) -> list[int]:
-        """The spaces of exact buckets, of buckets with another N, of flushed data and of staged copies."""
+        """Return the spaces to skip: other N, strongly consistent buckets, flushed data and staged copies."""
         unused = [*self.buckets.leaving, *self.buckets.staged_spaces()]
-        if all(one.n == n and not one.consistent for one in self.buckets.kinds()):
+        if all(properties.n == n and not properties.consistent for properties in self.buckets.kinds()):
             return unused
         digest = self.buckets.digest()
         if digest != self._digest:
