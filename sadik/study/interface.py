@@ -32,7 +32,7 @@ _Result = TypeVar("_Result")
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """The figures of a study.
+    """The results of a study.
 
     Attributes:
         columns: Names, with units last: ``read_p999_ms``.
@@ -57,35 +57,39 @@ class Table:
         for row in self.rows:
             if len(row) != len(self.columns):
                 raise InvalidRequest(f"a row has {len(row)} cells for {len(self.columns)} columns: {row!r}")
-        places = sorted({i for row in self.rows for i, cell in enumerate(row) if isinstance(cell, Estimate)})
+        estimate_indexes = sorted(
+            {i for row in self.rows for i, cell in enumerate(row) if isinstance(cell, Estimate)}
+        )
         rows = []
         for row in self.rows:
             cells = [cell if isinstance(cell, Estimate) else (cell, None, None, None) for cell in row]
-            ends = [end for place in places for end in cells[place][1:]]
+            ends = [end for index in estimate_indexes for end in cells[index][1:]]
             rows.append(tuple(map(_python_cell, [*(cell[0] for cell in cells), *ends])))
         object.__setattr__(self, "rows", rows)
-        if places:
-            added = [self.columns[place] + end for place in places for end in ENDS]
+        if estimate_indexes:
+            added = [self.columns[index] + end for index in estimate_indexes for end in ENDS]
             object.__setattr__(self, "columns", (*self.columns, *added))
 
     def select(self, **wanted: Cell) -> Table:
         """A table of the rows that have the given values in the given columns."""
-        places = {self._column_index(name): value for name, value in wanted.items()}
-        rows = [row for row in self.rows if all(row[place] == value for place, value in places.items())]
+        wanted_by_index = {self._column_index(name): value for name, value in wanted.items()}
+        rows = [
+            row for row in self.rows if all(row[index] == value for index, value in wanted_by_index.items())
+        ]
         return Table(self.columns, rows)
 
     def column(self, name: str) -> list[Any]:
         """The cells of one column."""
-        place = self._column_index(name)
-        return [row[place] for row in self.rows]
+        index = self._column_index(name)
+        return [row[index] for row in self.rows]
 
     def folded(self) -> list[tuple[str, list[Any]]]:
         """Each column's name and cells, with the four columns of an ``Estimate`` joined into one."""
         estimated = [name for name in self.columns if all(name + end in self.columns for end in ENDS)]
         added = {name + end for name in estimated for end in ENDS}
         found = []
-        for place, name in enumerate(self.columns):
-            cells: list[Any] = [row[place] for row in self.rows]
+        for index, name in enumerate(self.columns):
+            cells: list[Any] = [row[index] for row in self.rows]
             if name in estimated:
                 parts = zip(cells, *(self.column(name + end) for end in ENDS), strict=True)
                 cells = [part[0] if part[-1] is None else Estimate(*part) for part in parts]
@@ -94,7 +98,7 @@ class Table:
         return found
 
     def to_dataframe(self) -> Any:
-        """The table as a pandas DataFrame, with NaN for missing figures and the notes in ``attrs``.
+        """The table as a pandas DataFrame, with NaN for missing values and the notes in ``attrs``.
 
         Raises:
             ImportError: pandas is not installed.
@@ -110,7 +114,7 @@ class Table:
 
     def _repr_html_(self) -> str:
         """The table and its notes as HTML, for Jupyter notebooks."""
-        tables = [html_table(one.folded()) for one in (self, *(self.parts[name] for name in self.shown))]
+        tables = [html_table(table.folded()) for table in (self, *(self.parts[name] for name in self.shown))]
         return "".join([*tables, *(f"<p>{escape(note)}</p>" for note in self.notes)])
 
     def _column_index(self, name: str) -> int:
@@ -126,7 +130,7 @@ def _python_cell(cell: Any) -> Cell:
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """The figures that a paper has published, for comparison with a study's own.
+    """The results that a paper published, for comparison with those that a study measures.
 
     Attributes:
         source: Author, title, year, figure or table.
@@ -172,7 +176,7 @@ class Options:
     """The options of one run of a study, with methods that spread its work over processes.
 
     Attributes:
-        seed: The same seed gives the same figures.
+        seed: The same seed gives the same results.
         effort: A factor above 0 on the number of trials. Less is faster, and noisier.
         jobs: The number of processes that ``map`` uses.
         input: Content of the file that ``--input`` names; None without it.
@@ -236,8 +240,8 @@ class Options:
         with ProcessPool(self.jobs, _set_up_worker, self.file) as pool:
             running = [pool.submit(_run_pickled, call) for call in calls]
             try:
-                for one in running:
-                    results.append(pickle.loads(one.result()))
+                for future in running:
+                    results.append(pickle.loads(future.result()))
                     self.on_step(len(results), len(todo))
             except BrokenProcessPool:
                 raise LimitReached(

@@ -1,8 +1,10 @@
-"""Figures with 95 % intervals, from independent repetitions.
+"""Estimates with 95 % confidence intervals, computed from independent repetitions.
 
-The requests of one run are not independent, because one slow disk delays many of them. So each interval comes
-from the differences between repetitions, which have their own seeds. A figure itself is that of all samples
-together. One repetition gives a figure without an interval.
+The requests of one run are not independent, because one slow disk delays many of them. Each interval
+therefore comes from the variation between repetitions, which have their own seeds. The point estimate pools
+the samples of all repetitions. A single repetition gives an estimate without an interval.
+
+A ``figure`` argument is a statistic: a function from a list of repetitions to an ``Estimate``.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _Run = TypeVar("_Run")
 
 
 class Estimate(NamedTuple):
-    """A figure and its 95 % interval. A ``Table`` makes four columns of it.
+    """A value and its 95 % confidence interval. A ``Table`` expands it into four columns.
 
     Attributes:
         value: None if there were too few samples.
@@ -43,7 +45,7 @@ def student(freedom: int) -> float:
     """The 97.5 % quantile of Student's t distribution."""
 
     def within(t: float) -> float:
-        """The chance of a value between -t and t, by the finite series for whole degrees of freedom."""
+        """The probability of a value in [-t, t], by the finite series for integer degrees of freedom."""
         angle, is_odd = atan(t / sqrt(freedom)), freedom % 2
         term, total = cos(angle) if is_odd else 1.0, 0.0
         for power in range(is_odd, freedom - 1, 2):
@@ -124,7 +126,7 @@ def difference_of(
     figure: Callable[[Sequence[_Run]], Estimate], runs: Sequence[_Run], base: Sequence[_Run]
 ) -> Estimate:
     """Estimate ``figure(runs) - figure(base)``. Repetitions with the same index must share a seed."""
-    return _jackknife(figure, runs, base, lambda one, other: one - other)
+    return _jackknife(figure, runs, base, lambda value, other: value - other)
 
 
 def factor_of(
@@ -132,9 +134,9 @@ def factor_of(
 ) -> Estimate:
     """Estimate ``figure(runs) / figure(base)``. The value is None unless both are above 0."""
     found = _jackknife(
-        figure, runs, base, lambda one, other: log(one / other) if min(one, other) > 0 else None
+        figure, runs, base, lambda value, other: log(value / other) if min(value, other) > 0 else None
     )
-    value, low, high = (None if one is None else exp(min(one, 700)) for one in found[:3])
+    value, low, high = (None if logarithm is None else exp(min(logarithm, 700)) for logarithm in found[:3])
     return Estimate(value, low, high, found.samples)
 
 
@@ -149,18 +151,18 @@ def _jackknife(
     The jackknife leaves out one pair at a time, so noise that both sides share does not widen the interval.
     """
 
-    def without(place: int) -> float | None:
-        one, other = (figure([*side[:place], *side[place + 1 :]]).value for side in (runs, base))
-        return None if one is None or other is None else contrast(one, other)
+    def without(index: int) -> float | None:
+        value, other = (figure([*side[:index], *side[index + 1 :]]).value for side in (runs, base))
+        return None if value is None or other is None else contrast(value, other)
 
     count, samples = len(runs), figure(runs).samples
     value = without(count)
     if value is None or count < 2:
         return Estimate(value, samples=samples)
-    others = [one for one in map(without, range(count)) if one is not None]
-    if len(others) < count:
+    replicates = [replicate for replicate in map(without, range(count)) if replicate is not None]
+    if len(replicates) < count:
         return Estimate(value, samples=samples)
-    half = student(count - 1) * sqrt((count - 1) * float(np.var(others)))
+    half = student(count - 1) * sqrt((count - 1) * float(np.var(replicates)))
     return Estimate(value, value - half, value + half, samples)
 
 

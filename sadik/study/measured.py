@@ -69,7 +69,8 @@ def read_metrics(text: bytes) -> NodeTotals:
     if recent_nodes == nodes and recent["read"] and recent["write"]:
         bounds = sorted(below["read"])
         taken = {
-            one: staleness.TimeHistogram(bounds[:-1], [recent[one][le] for le in bounds]) for one in recent
+            operation: staleness.TimeHistogram(bounds[:-1], [recent[operation][le] for le in bounds])
+            for operation in recent
         }
         return NodeTotals(
             taken, n, sums["sadik_last_hour_reads"], sums["sadik_last_hour_stale_reads"], "in the last hour"

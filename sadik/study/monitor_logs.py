@@ -34,7 +34,7 @@ def read_monitor_log(path: str) -> MonitorLog:
         InvalidRequest: The file cannot be read, is too long, or has no request.
     """
     requests: list[_Commands] = []
-    open_ones: dict[str, _Commands] = {}
+    open_transactions: dict[str, _Commands] = {}
     skipped = Skipped()
     for number, line in enumerate(_text(path).splitlines(), 1):
         found = _LINE.fullmatch(line := line.strip())
@@ -44,17 +44,19 @@ def read_monitor_log(path: str) -> MonitorLog:
             continue
         client, name = found[1], words[0].lower()
         if name in (b"exec", b"discard"):
-            open_ones.pop(client, None)
+            open_transactions.pop(client, None)
             continue
-        if (commands := open_ones.get(client)) is None:
+        if (commands := open_transactions.get(client)) is None:
             requests.append(commands := [])
         if name == b"multi" or name in _SCRIPTS:
-            open_ones[client if name == b"multi" else "lua"] = commands
+            open_transactions[client if name == b"multi" else "lua"] = commands
         elif kind := _unplayable(words):
             skipped.add(kind, number, line)
         else:
             commands.append([words[0].upper(), *words[1:]])
-    keyed = [(COMMANDS[one[0][0].lower()].keys_in(one[0])[0], one) for one in requests if one]
+    keyed = [
+        (COMMANDS[request[0][0].lower()].keys_in(request[0])[0], request) for request in requests if request
+    ]
     if not keyed:
         text = f"{path} has no command on a key, as `redis-cli monitor` prints them."
         raise InvalidRequest(" ".join([text, *skipped.notes(path)]))
@@ -75,7 +77,7 @@ def _text(path: str) -> str:
 
 
 def _unplayable(words: list[bytes]) -> str:
-    """The reason why a command is left out, as a noun in the plural; empty if it is played."""
+    """The kind of unplayable command that this is, as a plural noun; empty if it can be replayed."""
     command = COMMANDS.get(words[0].lower())
     if command is None or not command.arity_fits(len(words)):
         return "unknown commands"

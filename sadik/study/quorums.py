@@ -1,4 +1,4 @@
-"""A model of partial quorums: how long requests take, and how long reads may miss a write.
+"""The WARS model of partial quorums: request latency, and how long reads may miss a write.
 
 Each trial draws four one-way latencies for each replica: of the write, its acknowledgement, the read, and its
 answer. A write ends with the W-th acknowledgement. A read begins a time t later, and takes the first R
@@ -37,8 +37,8 @@ class Ways:
     """The one-way latencies of the four messages between a coordinator and a replica.
 
     Attributes:
-        far_ms: The extra one-way latency of far replicas. All replicas but one are far. Each write and each
-            read draws its near one.
+        far_ms: The extra one-way latency of remote replicas. All replicas but one are remote. Each write and
+            each read picks its local replica at random.
     """
 
     write: Latency
@@ -90,10 +90,10 @@ def _latencies_ms(
 
     def is_short(time_ms: float, count: int) -> bool:
         """Whether more than 0.1 % of the requests have fewer than ``count`` answers at ``time_ms``."""
-        near, far = late(time_ms), late(time_ms - 2 * far_ms)
+        near, remote = late(time_ms), late(time_ms - 2 * far_ms)
         short = 0.0
         for others in range(count):
-            chance = comb(n - 1, others) * (1 - far) ** others * far ** (n - 1 - others)
+            chance = comb(n - 1, others) * (1 - remote) ** others * remote ** (n - 1 - others)
             short += chance * (near if others == count - 1 else 1)
         return short > _TAIL_SHARE
 
@@ -118,11 +118,11 @@ def _draw_trials(ways: Ways, n: int, trials: int, rng: Random) -> tuple[Times, T
         for latency in (ways.write, ways.acknowledge, ways.read, ways.answer)
     )
     if ways.far_ms:
-        # Replicas are alike, so the one that is near for the write may always be the first.
+        # Replicas are interchangeable, so the first one can always be the write's local replica.
         for there, back, near in ((write, acknowledge, 0), (read, answer, rng.integers(0, n, trials))):
-            is_far = np.arange(n)[:, np.newaxis] != near
-            there += ways.far_ms * is_far
-            back += ways.far_ms * is_far
+            is_remote = np.arange(n)[:, np.newaxis] != near
+            there += ways.far_ms * is_remote
+            back += ways.far_ms * is_remote
     first = np.argsort(read + answer, axis=0)
     seen_ms = np.minimum.accumulate(np.take_along_axis(write - read, first, axis=0), axis=0)
     return seen_ms, np.sort(write + acknowledge, axis=0)

@@ -37,7 +37,7 @@ class Way(NamedTuple):
 
     Attributes:
         shape: Fields of the cluster's ``Shape``.
-        reads: Clients read ``READS_PER_S`` keys, not one a second.
+        reads: Clients read ``READS_PER_S`` keys per second instead of one.
         wiped: The node comes back with an empty disk.
     """
 
@@ -48,7 +48,7 @@ class Way(NamedTuple):
 
 _NO_HINTS: Final = {"hint_age_ms": 1000}
 _NO_EXCHANGE: Final = {"exchange_interval_ms": 86_400_000}
-"""Turns exchange off with an interval of a day. With 0, dropped hints would still trigger it."""
+"""Disables anti-entropy with an interval of a day. With 0, dropped hints would still trigger it."""
 WAYS: Final = {
     "hints": Way(_NO_EXCHANGE),
     "reads": Way(_NO_HINTS | _NO_EXCHANGE, reads=True),
@@ -88,10 +88,10 @@ def _repair(seed: str, item: tuple[str, int, int]) -> tuple[float, int, int, int
     async def story(bed: Testbed) -> tuple[float, int, int, int]:
         # Timers count from the start of their node.
         starts_s = (bed.now_s + rng.random(len(bed.nodes)) * AWAY_S).tolist()
-        for start_s, one in sorted(zip(starts_s, bed.nodes, strict=True), key=lambda pair: pair[0]):
+        for start_s, restarted in sorted(zip(starts_s, bed.nodes, strict=True), key=lambda pair: pair[0]):
             await bed.sleep(max(0, start_s - bed.now_s))
-            one.kill()
-            await bed.start(one)
+            restarted.kill()
+            await bed.start(restarted)
         await bed.sleep(5)
         client, node = bed.client(), bed.nodes[-1]
         await client.fill(keys, VALUE_BYTES)

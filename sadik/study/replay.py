@@ -82,7 +82,7 @@ def run(options: Options) -> Table:
         n = given.get("n", [3])[0]
         quorums = sorted({1, n // 2 + 1, n}) if type(n) is int else [1]
         given = {"r": quorums, "w": quorums} | given
-    # The workload is not run. It tells the checks of effects that a trace may have updates.
+    # The workload is never run. It makes the no-effect checks assume that a trace may contain updates.
     experiment = experiment_of({**given, "workload": ["INCR"]}, options.input)
     trace = read_trace(options.trace, options.trials(REQUESTS), options.sample)
     times_s = _times_s(trace, options.seed)
@@ -103,17 +103,19 @@ def run(options: Options) -> Table:
     notes = [*_notes(trace, times_s, count, parts[0].setting), *trace.notes, *skipped_lines(options.input)]
     for number, name in enumerate(experiment.settings):
         runs = played[number * count : (number + 1) * count]
-        figures = figures_of(runs)
-        rows.append((name, *experiment.cells[name], *figures.values()))
+        estimates = figures_of(runs)
+        rows.append((name, *experiment.cells[name], *estimates.values()))
         notes += failure_notes((run.outcome.load for run in runs), f"({name})")
-    return Table(("setting", *experiment.varied, *figures), rows, notes, varied=experiment.varied)
+    return Table(("setting", *experiment.varied, *estimates), rows, notes, varied=experiment.varied)
 
 
 def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
     """Compute the columns of one setting from its repetitions."""
-    runs = [one.outcome for one in parts]
-    reads, writes = ([getattr(one.load, side).times_ms for one in runs] for side in ("reads", "writes"))
-    both = [one + other for one, other in zip(reads, writes, strict=True)]
+    runs = [part.outcome for part in parts]
+    reads, writes = (
+        [getattr(outcome.load, side).times_ms for outcome in runs] for side in ("reads", "writes")
+    )
+    both = [read_times + write_times for read_times, write_times in zip(reads, writes, strict=True)]
     return {
         "p999_ms": quantile_of(both, 0.999),
         "stale": FIGURES["stale"](runs),
@@ -133,11 +135,11 @@ def play(part: ReplayRepetition) -> Played:
     """Replay one part of the trace on a new cluster."""
 
     async def story(bed: Testbed) -> Played:
-        told, with_siblings = Load(), 0
+        load, with_siblings = Load(), 0
 
         def new_client(site: int, number: int) -> Client:
             near = len(range(site, len(bed.nodes), bed.sites))
-            return bed.client(told, node=number % near, site=site, through=part.setting.through)
+            return bed.client(load, node=number % near, site=site, through=part.setting.through)
 
         def on_read(key: bytes) -> None:
             nonlocal with_siblings
@@ -146,26 +148,26 @@ def play(part: ReplayRepetition) -> Played:
         await fill(bed.client(), part.requests)
         await bed.sleep(_WAIT_AFTER_FILL_S)
         sites = range(bed.sites)
-        own = [[one for one in part.requests if one.site == site] for site in sites]
+        own = [[request for request in part.requests if request.site == site] for site in sites]
         players = [Playback(partial(new_client, site), on_read) for site in sites]
         await bed.together(*(bed.at_site(site, players[site].open(own[site])) for site in sites))
         bed.limit_links(mbit_per_s=part.setting.bandwidth, loss=part.setting.loss)
         before, began_s = bed.traffic_bytes().sum(), bed.now_s - part.requests[0].at_s
         await bed.together(*(bed.at_site(site, players[site].play(own[site], began_s)) for site in sites))
-        return Played(Outcome(told, int(bed.traffic_bytes().sum() - before)), with_siblings)
+        return Played(Outcome(load, int(bed.traffic_bytes().sum() - before)), with_siblings)
 
     return on_cluster(part.setting, story, part.seed)
 
 
 def _has_siblings(bed: Testbed, key: bytes) -> bool:
-    place = [bed.cluster.shape.digest(key)]
-    held = (found for node in bed.cluster.up() for found in node.node.store.sets(place) if found)
-    return any(len(versions.siblings(one, 0, 0)) > 1 for one in held)
+    digests = [bed.cluster.shape.digest(key)]
+    held = (found for node in bed.cluster.up() for found in node.node.store.sets(digests) if found)
+    return any(len(versions.siblings(version_set, 0, 0)) > 1 for version_set in held)
 
 
 def _times_s(trace: Trace, seed: int) -> list[float]:
     """The time of each request, from 0. If the trace has whole seconds, random fractions are added."""
-    times_s = [one.time_s - trace.lines[0].time_s for one in trace.lines]
+    times_s = [line.time_s - trace.lines[0].time_s for line in trace.lines]
     if trace.is_coarse:
         rng, seconds = random_of(seed, "replay"), [(at, len(list(same))) for at, same in groupby(times_s)]
         times_s = [
@@ -180,23 +182,23 @@ def _place_clients(lines: Sequence[TraceLine], setting: Setting) -> dict[tuple[s
     """Map each (site, client) of the trace to (client number, site number) in the simulation."""
     known = _known_sites(lines, setting)
     counts = [0] * setting.site_count
-    places: dict[tuple[str, str], tuple[int, int]] = {}
+    assigned: dict[tuple[str, str], tuple[int, int]] = {}
     for name in dict.fromkeys(_clients(lines)):
-        site = known[name[0]] if known else len(places) % len(counts)
-        places[name] = counts[site], site
+        site = known[name[0]] if known else len(assigned) % len(counts)
+        assigned[name] = counts[site], site
         counts[site] += 1
-    return places
+    return assigned
 
 
 def _clients(lines: Sequence[TraceLine]) -> list[tuple[str, str]]:
     """The site and the client of each line. Lines without a client come from 60 clients in turn."""
-    return [(one.site, one.client or str(number % 60)) for number, one in enumerate(lines)]
+    return [(line.site, line.client or str(number % 60)) for number, line in enumerate(lines)]
 
 
 def _known_sites(lines: Sequence[TraceLine], setting: Setting) -> dict[str, int]:
     """The number of each site of the trace; empty if the round trips have none of them."""
-    names = [one.casefold() for one in setting.sites.names] if isinstance(setting.sites, RoundTrips) else []
-    sites = sorted({one.site for one in lines})
+    names = [name.casefold() for name in setting.sites.names] if isinstance(setting.sites, RoundTrips) else []
+    sites = sorted({line.site for line in lines})
     known = {site: names.index(site.casefold()) for site in sites if site.casefold() in names}
     if known and (missing := [site for site in sites if site not in known]):
         raise InvalidRequest(
@@ -207,7 +209,7 @@ def _known_sites(lines: Sequence[TraceLine], setting: Setting) -> dict[str, int]
 
 def _requests(lines: Sequence[TraceLine], times_s: Sequence[float], setting: Setting) -> list[Traced]:
     """Convert the lines of a trace to requests. Keys get new names of the same lengths."""
-    places = _place_clients(lines, setting)
+    assigned = _place_clients(lines, setting)
     keys: dict[str, bytes] = {}
     requests, at_s = [], 0.0
     for line, client, (before_s, time_s) in zip(
@@ -218,14 +220,14 @@ def _requests(lines: Sequence[TraceLine], times_s: Sequence[float], setting: Set
             name, size = b"%d-" % len(keys), min(line.key_bytes, _KEY_BYTES_MAX)
             keys[line.key] = (name + shake_128(name).hexdigest(size).encode())[: max(len(name), size)]
         size = min(line.value_bytes, _VALUE_BYTES_MAX)
-        requests.append(Traced(at_s, keys[line.key], line.operation, size, *places[client]))
+        requests.append(Traced(at_s, keys[line.key], line.operation, size, *assigned[client]))
     return requests
 
 
 def _notes(trace: Trace, times_s: Sequence[float], parts: int, setting: Setting) -> list[str]:
     lines, seconds = trace.lines, times_s[-1] - times_s[0]
     notes = [
-        f"{len(lines):,} requests to {len({one.key for one in lines}):,} keys, of {seconds:,.1f} s."
+        f"{len(lines):,} requests to {len({line.key for line in lines}):,} keys, of {seconds:,.1f} s."
         + (" The trace has more, which a greater --effort takes." if trace.is_cut else "")
     ]
     if setting.site_count > 1 and not _known_sites(lines, setting):
@@ -234,7 +236,7 @@ def _notes(trace: Trace, times_s: Sequence[float], parts: int, setting: Setting)
         notes.append("The trace has whole seconds, so requests got random times within their second.")
     if pauses := sum(later - earlier > _PAUSE_S_MAX for earlier, later in pairwise(times_s)):
         notes.append(f"Pauses of more than {_PAUSE_S_MAX:g} s were shortened to that time: {pauses:,}.")
-    if large := sum(one.value_bytes > _VALUE_BYTES_MAX for one in lines):
+    if large := sum(line.value_bytes > _VALUE_BYTES_MAX for line in lines):
         notes.append(
             f"Values of more than {_VALUE_BYTES_MAX:,} bytes were shortened to that size: {large:,}."
         )

@@ -41,10 +41,10 @@ def sample_sizes(table: Table) -> str:
         if sizes := [cell.samples for cell in cells if isinstance(cell, Estimate)]:
             least, most = min(sizes), max(sizes)
             names.setdefault(f"{least:,}" if least == most else f"{least:,} to {most:,}", []).append(name)
-    told = "; ".join(f"{size} for {', '.join(some)}" for size, some in names.items())
+    listed = "; ".join(f"{size} for {', '.join(columns)}" for size, columns in names.items())
     return (
-        f"Brackets are 95 % intervals. A dash: not measured, or too few samples. Samples: {told}."
-        if told
+        f"Brackets are 95 % intervals. A dash: not measured, or too few samples. Samples: {listed}."
+        if listed
         else ""
     )
 
@@ -59,23 +59,23 @@ def csv_of(table: Table) -> str:
 
 
 def beside_published(study: Study, table: Table) -> Table | None:
-    """A table that compares measured with published figures; None if no row matches."""
+    """A table that compares measured with published values; None if no row matches."""
     if study.published is None:
         return None
-    keys, theirs = study.published.keys, study.published.table
-    figures = [name for name in theirs.columns if name not in keys]
+    keys, paper = study.published.keys, study.published.table
+    compared = [name for name in paper.columns if name not in keys]
     columns = [*keys]
-    for name in figures:
+    for name in compared:
         columns += [name, "published", "off by", "factor"]
     rows = []
-    for row in theirs.rows:
-        known: dict[str, Any] = dict(zip(theirs.columns, row, strict=True))
-        ours = table.select(**{key: known[key] for key in keys})
-        if not ours.rows:
+    for row in paper.rows:
+        known: dict[str, Any] = dict(zip(paper.columns, row, strict=True))
+        measured = table.select(**{key: known[key] for key in keys})
+        if not measured.rows:
             continue
         cells: list[Cell] = [known[key] for key in keys]
-        for name in figures:
-            own, published = ours.column(name)[0], known[name]
+        for name in compared:
+            own, published = measured.column(name)[0], known[name]
             off = own - published if None not in (own, published) else None
             cells += [own, published, off, own / published if off is not None and published else None]
         rows.append(cells)

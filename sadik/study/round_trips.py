@@ -88,7 +88,7 @@ def read_round_trips(data: bytes) -> RoundTrips:
     is taken from the opposite direction, or is ``WITHIN_MS`` within a site.
 
     Raises:
-        InvalidRequest: The data is no such table. The message names the place.
+        InvalidRequest: The data is not such a table. The message says where the problem is.
     """
     return _read(data)[0]
 
@@ -114,7 +114,7 @@ def _read(data: bytes) -> tuple[RoundTrips, list[str]]:
     if _is_list(rows) and written.header and not unit and _TIME_WORDS[1].isdisjoint(words):
         notes.append(f"The column {quoted(written.header)} was read as round trips, by default in ms.")
     return RoundTrips(
-        names, [[_time_ms(written, unit, one, other) for other in names] for one in names]
+        names, [[_time_ms(written, unit, source, target) for target in names] for source in names]
     ), notes
 
 
@@ -189,7 +189,7 @@ def _table_rows(rows: list[_RoundTripRow], skipped: Skipped) -> list[_RoundTripR
     labels = Counter(cells[0].casefold() for cells in filled if cells)
     inner = {cell.casefold() for cells in filled for cell in cells[1:] if not _is_time(cell)}
     kept: list[_RoundTripRow] = []
-    for place, (row, cells) in enumerate(zip(rows, filled, strict=True)):
+    for index, (row, cells) in enumerate(zip(rows, filled, strict=True)):
         is_site = bool(cells) and cells[0].casefold() in inner
         names_sites = any(cell.casefold() in labels for cell in cells[1:])
         if kept and row.cells == kept[0].cells:
@@ -198,7 +198,7 @@ def _table_rows(rows: list[_RoundTripRow], skipped: Skipped) -> list[_RoundTripR
             skipped.add("comments", row.number, row.text)
         elif kept and len(cells) < 2 and not is_site:
             skipped.add("notes", row.number, row.text)
-        elif kept or names_sites or _is_header(cells, labels) or _begins_table(filled[place : place + 2]):
+        elif kept or names_sites or _is_header(cells, labels) or _begins_table(filled[index : index + 2]):
             kept.append(row)
         else:
             skipped.add("titles", row.number, row.text)
@@ -206,7 +206,7 @@ def _table_rows(rows: list[_RoundTripRow], skipped: Skipped) -> list[_RoundTripR
         if max(map(len, filled)) < 2:
             raise InvalidRequest("round trips need columns, with commas, semicolons or tabs between them")
         kept = rows
-    used = [place for row in kept for place, cell in enumerate(row.cells) if cell] or [0]
+    used = [index for row in kept for index, cell in enumerate(row.cells) if cell] or [0]
     return [row._replace(cells=row.cells[min(used) : max(used) + 1]) for row in kept]
 
 
@@ -228,10 +228,11 @@ def _begins_table(rows: Sequence[Sequence[str]]) -> bool:
 def _site_columns(header: Sequence[str]) -> tuple[int, int] | None:
     """The indexes of the columns ``from`` and ``to``; None unless the header has both."""
     words = [name_and_unit(cell)[0].split("_") for cell in header]
-    one, other = (
-        [place for place, some in enumerate(words) if end & set(some)] for end in (_FROM_TITLES, _TO_TITLES)
+    sources, targets = (
+        [index for index, title_words in enumerate(words) if end & set(title_words)]
+        for end in (_FROM_TITLES, _TO_TITLES)
     )
-    return (one[0], other[0]) if one and other and one[0] != other[0] else None
+    return (sources[0], targets[0]) if sources and targets and sources[0] != targets[0] else None
 
 
 def _is_list(rows: Sequence[_RoundTripRow]) -> bool:
@@ -255,34 +256,34 @@ def _parse_list(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
     header = [] if any(map(_is_time, rows[0].cells)) else rows[0].cells
     ends = _site_columns(header) or (0, 1)
     width = len(header) or 3
-    place = _column_of_times(header, ends) if header else 2
+    time_column = _column_of_times(header, ends) if header else 2
     spellings: dict[str, str] = {}
     cells: dict[tuple[str, str], _Cell] = {}
     for number, _, row in rows[bool(header) :]:
         if any(row[width:]):
             raise InvalidRequest(f"round trips, line {number}: {len(row)} cells for {width} columns")
         row += [""] * (width - len(row))
-        one, other = (spellings.setdefault(row[end].casefold(), row[end]) for end in ends)
-        if not one or not other:
+        source, target = (spellings.setdefault(row[end].casefold(), row[end]) for end in ends)
+        if not source or not target:
             raise InvalidRequest(f"round trips, line {number}: a site has no name")
-        if row[place].lower() not in _EMPTY_CELLS:
-            known = cells.setdefault((one, other), _Cell(row[place], number))
-            if known.text != row[place]:
+        if row[time_column].lower() not in _EMPTY_CELLS:
+            known = cells.setdefault((source, target), _Cell(row[time_column], number))
+            if known.text != row[time_column]:
                 raise InvalidRequest(
-                    f"round trip from {one} to {other} has two times, in lines {known.line} and {number}"
+                    f"round trip from {source} to {target} has two times, in lines {known.line} and {number}"
                 )
     if not 2 <= len(spellings) <= SITES_MAX:
         raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites, and name {len(spellings)}")
-    return _ParsedTable(list(spellings.values()), cells, header[place] if header else "")
+    return _ParsedTable(list(spellings.values()), cells, header[time_column] if header else "")
 
 
 def _column_of_times(header: Sequence[str], ends: tuple[int, int]) -> int:
     """The index of a list's column of round trips. Among several, a median or a mean is preferred."""
-    titles = {place: name_and_unit(cell) for place, cell in enumerate(header) if place not in ends}
-    words = {place: {*name.split("_"), unit} for place, (name, unit) in titles.items()}
+    titles = {index: name_and_unit(cell) for index, cell in enumerate(header) if index not in ends}
+    words = {index: {*name.split("_"), unit} for index, (name, unit) in titles.items()}
     found = list(words)
     for wanted in _TIME_WORDS:
-        found = [place for place in found if words[place] & wanted] or found
+        found = [index for index in found if words[index] & wanted] or found
     if len(found) != 1:
         raise InvalidRequest(f"round trips need one column 'rtt_ms', and have {', '.join(header)[:200]}")
     return found[0]
@@ -293,10 +294,10 @@ def _parse_matrix(rows: Sequence[_RoundTripRow]) -> _ParsedTable:
     while names and not names[-1]:
         names.pop()
     labels = [row.cells[0] for row in rows[1:]]
-    if labels and all(_is_time(one) and (one not in names or _is_time(corner)) for one in labels):
+    if labels and all(_is_time(label) and (label not in names or _is_time(corner)) for label in labels):
         raise InvalidRequest("round trips need the names of the sites in the first row and column")
     if corner and len(rows) == len(names) + 2 and corner in labels:
-        # R writes no cell above the names of the rows.
+        # The R language omits the header cell above the row names.
         corner, names = "", [corner, *names]
     if not 2 <= len(names) <= SITES_MAX:
         raise InvalidRequest(f"round trips need 2 to {SITES_MAX} sites in the first row, not {len(names)}")
@@ -330,19 +331,19 @@ def _check_decimal_marks(cells: Mapping[tuple[str, str], _Cell]) -> None:
             raise InvalidRequest(f"round trips of {name!r}: {text!r} may be a fraction or a thousand")
 
 
-def _time_ms(written: _ParsedTable, unit: str, one: str, other: str) -> float:
-    cell = written.cells.get((one, other)) or written.cells.get((other, one))
+def _time_ms(written: _ParsedTable, unit: str, source: str, target: str) -> float:
+    cell = written.cells.get((source, target)) or written.cells.get((target, source))
     if cell is None:
-        if one == other:
+        if source == target:
             return WITHIN_MS
-        raise InvalidRequest(f"round trip from {one} to {other} is missing")
+        raise InvalidRequest(f"round trip from {source} to {target} is missing")
     time_ms = -1.0
     if (found := _TIME.fullmatch(cell.text)) and _is_time(cell.text):
         per_s = UNITS_PER_S.get(unit_of(found[2]) or unit, 1000)
         time_ms = round(float(found[1].replace(",", ".")) * 1000 / per_s, 9)
     if not 0 <= time_ms <= ROUND_TRIP_MS_MAX:
         raise InvalidRequest(
-            f"round trip from {one} to {other}: {quoted(cell.text)} is no time from 0 to "
+            f"round trip from {source} to {target}: {quoted(cell.text)} is no time from 0 to "
             f"{ROUND_TRIP_MS_MAX} ms (line {cell.line})"
         )
     return time_ms

@@ -63,7 +63,7 @@ _BUCKETS: Final[Mapping[str, Mapping[str, Any]]] = {
     "home": {"r": "local", "w": "local", "home": "z0"},
 }
 _ELECTIONS_S: Final = 5.0
-"""The first replica of each exact partition has become its owner after this time."""
+"""The time by which each strongly consistent partition has elected its first replica as leader."""
 _OWN_FIELDS: Final = {"nodes", "zones", "n", "r", "w", "sync", "partitions", "placement", "vnodes"}
 """The fields of ``Shape`` that ``Setting.shape`` must not set, because a setting has its own."""
 _CHANGE_AT: Final = 0.25
@@ -167,7 +167,7 @@ class Setting:
             isinstance(self.work, Costs) or (type(self.work) in (int, float) and 0 <= self.work <= 10_000)
         ):
             raise InvalidRequest(f"work is a factor from 0 to 10,000, or Costs, not {self.work!r}")
-        free = {one.name for one in fields(Shape)} - _OWN_FIELDS - {"processes"}
+        free = {field.name for field in fields(Shape)} - _OWN_FIELDS - {"processes"}
         if unknown := sorted(set(self.shape) - free):
             raise InvalidRequest(f"shape has no field {unknown[0]!r}; it has {', '.join(sorted(free))}")
         if not callable(self.workload):
@@ -267,7 +267,7 @@ class Setting:
             return self.sites.links()
         link, sites = _latency(self.link), range(self.site_count)
         return [
-            [link if one == other else Shifted(link, self.far_ms / 2) for other in sites] for one in sites
+            [link if site == other else Shifted(link, self.far_ms / 2) for other in sites] for site in sites
         ]
 
 
@@ -300,10 +300,11 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
         if isinstance(act, CommandTemplate):
             await act.prepare(bed.client())
         await bed.sleep(_ELECTIONS_S if setting.bucket == "exact" else _WAIT_AFTER_FILL_S)
-        members, asked = bed.nodes[: setting.nodes], bed.nodes[: len(bed.nodes) - setting.joins]
-        if silenced := max([one.silenced for one in faults], default=0):
-            # The first nodes are one of each site, and no site's clients can do without a node.
-            asked = members[: max(sites, setting.nodes - silenced)]
+        members, contacted = bed.nodes[: setting.nodes], bed.nodes[: len(bed.nodes) - setting.joins]
+        if silenced := max([fault.silenced for fault in faults], default=0):
+            # The first ``sites`` nodes are one per site, and the clients of every site need at least one
+            # node.
+            contacted = members[: max(sites, setting.nodes - silenced)]
         bed.limit_links(mbit_per_s=setting.bandwidth, loss=setting.loss)
         before = bed.traffic_bytes().sum()
         if setting.faults is not None:
@@ -318,7 +319,7 @@ def run_setting(seed: str, point: tuple[Setting, str]) -> Outcome:
                 through=setting.through,
                 rate=setting.rate,
                 name="setting",
-                nodes=asked,
+                nodes=contacted,
             )
             for site in range(sites)
         ]
@@ -343,19 +344,19 @@ async def _change_nodes(bed: Testbed, setting: Setting) -> None:
     try:
         await bed.change_layout(join=joining, leave=leaving)
     except SadikError as error:
-        told = f"joins={setting.joins} leaves={setting.leaves}"
-        raise InvalidRequest(f"the simulated cluster refuses the plan for {told}: {error}") from None
+        change = f"joins={setting.joins} leaves={setting.leaves}"
+        raise InvalidRequest(f"the simulated cluster refuses the plan for {change}: {error}") from None
 
 
-def on_cluster(setting: Setting, story: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
-    """Run a story on a new cluster with the nodes, links and quorums of a setting."""
+def on_cluster(setting: Setting, scenario: Callable[[Testbed], Coroutine[Any, Any, T]], seed: str) -> T:
+    """Run ``scenario`` on a new cluster with the nodes, links and quorums of a setting."""
 
     async def whole(bed: Testbed) -> T:
         if isinstance(setting.sites, RoundTrips):
             bed.name_sites(setting.sites.names)
         quorums = {name: value for name in ("r", "w", "pr", "pw") if (value := getattr(setting, name))}
         await bed.set_properties(lww=setting.lww, **{**_BUCKETS[setting.bucket], **quorums})
-        return await story(bed)
+        return await scenario(bed)
 
     sites, work = setting.site_count, setting.work
     costs = work if isinstance(work, Costs) else MEASURED.times(work) if work else None
@@ -394,7 +395,9 @@ def _latency(given: float | Latency) -> Latency:
 def _run_in_other_python(seed: str, setting: Setting, file: str) -> Outcome:
     """Run a setting with the Sadik of another Python environment."""
     usual = Setting()
-    given = [one.name for one in fields(Setting) if getattr(setting, one.name) != getattr(usual, one.name)]
+    given = [
+        field.name for field in fields(Setting) if getattr(setting, field.name) != getattr(usual, field.name)
+    ]
     # A notebook has no file, and imports from the working directory.
     script = file or getattr(sys.modules["__main__"], "__file__", "")
     directory = Path(script).resolve().parent if script else Path.cwd()
@@ -422,7 +425,11 @@ def serve() -> None:
     seed, setting = pickle.load(sys.stdin.buffer)
     # The setting of an older commit has fewer fields.
     setting = Setting(
-        **{one.name: getattr(setting, one.name) for one in fields(Setting) if hasattr(setting, one.name)}
+        **{
+            field.name: getattr(setting, field.name)
+            for field in fields(Setting)
+            if hasattr(setting, field.name)
+        }
     )
     pickle.dump(run_setting(seed, (setting, "")), result)
     result.flush()

@@ -54,7 +54,7 @@ QUORUMS: Final[Mapping[str, Mapping[str, Quorum]]] = {
 """The bucket's properties for each measured quorum."""
 REQUESTS: Final = 6000
 PER_S: Final = 50
-"""The requests a second at each site."""
+"""The requests per second at each site."""
 KEYS: Final = 300
 _DETECTION_S: Final = 5
 """The wait after a cut, in which nodes notice that the other side is down."""
@@ -132,16 +132,23 @@ def run(options: Options) -> Table:
     by_nodes: list[tuple[int, str, *tuple[Estimate, ...]]] = []
     curves: list[Sequence[Cell | Estimate]] = []
     for (case, quorum, nodes), runs in zip(points, found, strict=True):
-        figures = _figures(runs)
+        estimates = _figures(runs)
         if case is chosen and quorum in BY_NODES:
-            by_nodes.append((nodes, quorum, *figures))
+            by_nodes.append((nodes, quorum, *estimates))
         if nodes != NODES:
             continue
-        rows.append([len(case.names), quorum, *figures])
+        rows.append([len(case.names), quorum, *estimates])
         for site, name in enumerate(case.names):
-            by_site.append((len(case.names), quorum, name, *_site_figures([one.loads[site] for one in runs])))
+            by_site.append(
+                (
+                    len(case.names),
+                    quorum,
+                    name,
+                    *_site_figures([repetition.loads[site] for repetition in runs]),
+                )
+            )
         if case is chosen:
-            whole = Load.sum(load for one in runs for load in one.loads)
+            whole = Load.sum(load for repetition in runs for load in repetition.loads)
             curves += [
                 (quorum, at, whole.reads.quantile_ms(at), whole.writes.quantile_ms(at)) for at in CHANCES
             ]
@@ -160,11 +167,14 @@ def run(options: Options) -> Table:
 
 def _figures(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:
     """The cells of the columns ``_FIGURES``."""
-    whole = [Load.sum(one.loads) for one in runs]
-    figures = [*_site_figures(whole), ratio_of([one.bytes_between for one in runs], request_counts(whole))]
-    for loads in ([one.cut[-1] for one in runs], [Load.sum(one.cut[:-1]) for one in runs]):
-        figures += [failed_share(loads), stale_share(loads)]
-    return figures + latencies_ms(whole, None, 0.99)
+    whole = [Load.sum(repetition.loads) for repetition in runs]
+    estimates = [
+        *_site_figures(whole),
+        ratio_of([repetition.bytes_between for repetition in runs], request_counts(whole)),
+    ]
+    for loads in ([repetition.cut[-1] for repetition in runs], [Load.sum(one.cut[:-1]) for one in runs]):
+        estimates += [failed_share(loads), stale_share(loads)]
+    return estimates + latencies_ms(whole, None, 0.99)
 
 
 def _site_figures(loads: Sequence[Load]) -> list[Estimate]:

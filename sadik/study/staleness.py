@@ -98,11 +98,17 @@ def run(options: Options) -> Table:
 
 def _running_cluster_table(nodes: NodeTotals, points: int) -> Table:
     found = predict_here(nodes.taken, nodes.n, times_ms=TIMES_MS, points=points)
-    reads, writes = (round(sum(nodes.taken[one].counts)) for one in ("read", "write"))
+    reads, writes = (round(sum(nodes.taken[operation].counts)) for operation in ("read", "write"))
     samples = [reads, writes, min(reads, writes), min(reads, writes)]
-    table = _table({"this cluster": [found]}, nodes.n, samples, [has_quantile(one, 0.999) for one in samples])
+    table = _table(
+        {"this cluster": [found]}, nodes.n, samples, [has_quantile(count, 0.999) for count in samples]
+    )
     share = f"{nodes.stale / nodes.reads:.3%}" if nodes.reads else "-"
-    bounds = [f"{1 - one.fresh[0]:.1%} with r={one.r} w={one.w}" for one in found if one.r + one.w <= nodes.n]
+    bounds = [
+        f"{1 - prediction.fresh[0]:.1%} with r={prediction.r} w={prediction.w}"
+        for prediction in found
+        if prediction.r + prediction.w <= nodes.n
+    ]
     notes = [
         f"Observed: Of {nodes.reads:,} reads {nodes.period}, {nodes.stale:,} ({share}) were answered "
         "without a write that had begun before. Late answers of other replicas showed these reads.",
@@ -121,7 +127,7 @@ def _table(
     """Make the table of each model's predictions, averaged over its repetitions.
 
     Args:
-        samples: The sample size of each figure of a row.
+        samples: The sample size of each estimate in a row.
         has_tail: Whether each quantile of a row has enough samples.
     """
     rows: list[list[Cell | Estimate]] = []
@@ -129,13 +135,13 @@ def _table(
     for model, repetitions in predictions.items():
         for runs in zip(*repetitions, strict=True):
             r, w = runs[0].r, runs[0].w
-            times = zip(*(one[2:5] for one in runs), strict=True)
-            figures = [
+            times = zip(*(prediction[2:5] for prediction in runs), strict=True)
+            quantiles = [
                 mean_of(some) if has else Estimate(None) for some, has in zip(times, has_tail, strict=False)
             ]
-            fresh = [mean_of(some) for some in zip(*(one.fresh for one in runs), strict=True)]
-            counted = zip([*figures, fresh[0]], samples, strict=True)
-            rows.append([model, r, w, *(figure._replace(samples=count) for figure, count in counted)])
+            fresh = [mean_of(some) for some in zip(*(prediction.fresh for prediction in runs), strict=True)]
+            counted = zip([*quantiles, fresh[0]], samples, strict=True)
+            rows.append([model, r, w, *(estimate._replace(samples=count) for estimate, count in counted)])
             if r + w <= n:
                 pairs = zip(TIMES_MS, fresh, strict=True)
                 visibility += [

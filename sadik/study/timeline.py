@@ -57,40 +57,49 @@ class _TimelineRequest(NamedTuple):
 
 def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     """The JSON data of the timeline. Times are ms since the first request, and None means never."""
-    asked: dict[bytes, list[_TimelineRequest]] = {}
+    requests_by_key: dict[bytes, list[_TimelineRequest]] = {}
     for key, request in _requests(run):
-        asked.setdefault(key, []).append(request)
-    if missing := [key for key in keys if key not in asked]:
+        requests_by_key.setdefault(key, []).append(request)
+    if missing := [key for key in keys if key not in requests_by_key]:
         raise InvalidRequest(f"has no request of the key {missing[0].decode(errors='replace')!r}")
-    if not asked:
+    if not requests_by_key:
         raise InvalidRequest("has no reads or writes")
-    zero_ms, setup = min(one.start_ms for some in asked.values() for one in some), run.setup
+    zero_ms, setup = (
+        min(request.start_ms for key_requests in requests_by_key.values() for request in key_requests),
+        run.setup,
+    )
 
     def at(time_ms: float) -> float | None:
         return None if time_ms < 0 else round(time_ms - zero_ms, 3)
 
     held: dict[bytes, list[Holding]] = {}
-    for holding in sorted(run.holdings, key=lambda one: one.at_ms):
+    for holding in sorted(run.holdings, key=lambda holding: holding.at_ms):
         held.setdefault(holding.key, []).append(holding)
     sent: dict[str, list[list[Any]]] = {}
-    for one in sorted(run.messages, key=lambda one: one.sent_ms):
-        if one.sender in setup.nodes and one.receiver in setup.nodes:
-            for name in dict.fromkeys(one.keys):
+    for message in sorted(run.messages, key=lambda one: one.sent_ms):
+        if message.sender in setup.nodes and message.receiver in setup.nodes:
+            for name in dict.fromkeys(message.keys):
                 sent.setdefault(name, []).append(
-                    [at(one.sent_ms), at(one.arrived_ms), one.sender, one.receiver, one.text]
+                    [
+                        at(message.sent_ms),
+                        at(message.arrived_ms),
+                        message.sender,
+                        message.receiver,
+                        message.text,
+                    ]
                 )
     found, sites = of_run(run), dict(zip(setup.nodes, setup.sites, strict=False))
     accesses = by_key(found.accesses)
     remarks = {
         key: f"Stale reads may lack their label: {gap.cause}." for gap in found.gaps for key in gap.keys
     }
-    exact_keys = {key_in(EXACT, key.encode()) for one in run.exact for key in exact.keys_of(one)}
+    exact_keys = {key_in(EXACT, key.encode()) for request in run.exact for key in exact.keys_of(request)}
     pages: list[dict[str, Any]] = []
-    for key in keys or asked:
+    for key in keys or requests_by_key:
         own = accesses.get(key, [])
         marks: dict[int, dict[str, Any]] = {
-            one.number: {"label": "unwritten value", "why": _UNWRITTEN_NOTE, "missed": None}
-            for one in unwritten(own)
+            read.number: {"label": "unwritten value", "why": _UNWRITTEN_NOTE, "missed": None}
+            for read in unwritten(own)
         }
         for lag in lags(own):
             why = reason(lag, own, held.get(key, []), run.faults, sites)
@@ -101,12 +110,15 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
             }
         requests = [
             [
-                *(at(one.start_ms), at(one.end_ms), setup.client_name(one.client), one.node),
-                *(one.words, one.is_read, marks.get(one.number)),
+                *(at(request.start_ms), at(request.end_ms), setup.client_name(request.client), request.node),
+                *(request.words, request.is_read, marks.get(request.number)),
             ]
-            for one in sorted(asked[key], key=lambda one: one.start_ms)
+            for request in sorted(requests_by_key[key], key=lambda request: request.start_ms)
         ]
-        holdings = [[at(one.at_ms), one.node, len(one.values), one.text] for one in held.get(key, [])]
+        holdings = [
+            [at(holding.at_ms), holding.node, len(holding.values), holding.text]
+            for holding in held.get(key, [])
+        ]
         pages.append(
             {
                 "key": text(key),
@@ -122,34 +134,41 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
         "title": _title(setup),
         "origin": setup.profile if setup.profile.startswith("seed ") else "",
         "summary": _summary(setup, labels),
-        # The nodes of a site stand together.
+        # Group the nodes by site.
         "nodes": sorted(setup.nodes, key=lambda node: setup.sites.index(sites[node]) if node in sites else 0),
         "sites": sites,
-        "faults": [[at(one.start_ms), at(one.end_ms), one.nodes, _format_fault(one)] for one in run.faults],
+        "faults": [
+            [at(fault.start_ms), at(fault.end_ms), fault.nodes, _format_fault(fault)] for fault in run.faults
+        ],
         "keys": sorted(pages, key=lambda page: (-page["stale"], -len(page["requests"]))),
     }
 
 
 def _requests(run: History) -> Iterator[tuple[bytes, _TimelineRequest]]:
     """Yield (key, request) for each key of each request of a run."""
-    for one in run.operations:
+    for operation in run.operations:
         yield (
-            one.key,
+            operation.key,
             _TimelineRequest(
-                one.start_ms,
-                one.end_ms,
-                one.client,
-                one.node,
-                _format_operation(one),
-                not one.writes,
-                one.number,
+                operation.start_ms,
+                operation.end_ms,
+                operation.client,
+                operation.node,
+                _format_operation(operation),
+                not operation.writes,
+                operation.number,
             ),
         )
-    for it in run.exact:
+    for strong_request in run.exact:
         request = _TimelineRequest(
-            it.start_ms, it.end_ms, it.client, it.node, exact.told(it), exact.is_read(it)
+            strong_request.start_ms,
+            strong_request.end_ms,
+            strong_request.client,
+            strong_request.node,
+            exact.told(strong_request),
+            exact.is_read(strong_request),
         )
-        yield from ((key_in(EXACT, key.encode()), request) for key in exact.keys_of(it))
+        yield from ((key_in(EXACT, key.encode()), request) for key in exact.keys_of(strong_request))
     for change in run.changes:
         shown = [b" ".join(pair).strip() for pair in change.shown]
         words = f"{' '.join(map(text, command_of(change)))}: {_result(change, shown, change.verb == 'look')}"
@@ -180,19 +199,19 @@ def _summary(setup: Setup, labels: Mapping[str, int]) -> str:
     """Describe the cluster, the planted bug, and the numbers of labelled reads."""
     sites = list(dict.fromkeys(setup.sites))
     where = f" at the sites {', '.join(sites[:-1])} and {sites[-1]}" if len(sites) > 1 else ""
-    told = [f"The cluster has {_plural(len(setup.nodes), 'node')}{where}."]
+    sentences = [f"The cluster has {_plural(len(setup.nodes), 'node')}{where}."]
     if setup.n and setup.r and setup.w:
-        told.append(
+        sentences.append(
             f"A key has {_plural(setup.n, 'replica')}. "
             f"By default a read waits for {setup.r} of them, and a write for {setup.w}."
         )
     if setup.bug:
-        told.append(f'The bug "{setup.bug}" is planted.')
+        sentences.append(f'The bug "{setup.bug}" is planted.')
     if labels:
-        told.append(
+        sentences.append(
             f"The page labels {' and '.join(_plural(count, name) for name, count in labels.items())}."
         )
-    return " ".join(told)
+    return " ".join(sentences)
 
 
 def _plural(count: int, noun: str) -> str:
@@ -200,7 +219,7 @@ def _plural(count: int, noun: str) -> str:
 
 
 def _first_missed(lag: Lag) -> Access:
-    return min(lag.missed, key=lambda one: one.end)
+    return min(lag.missed, key=lambda write: write.end)
 
 
 def reason(
@@ -213,53 +232,67 @@ def reason(
     """Explain a stale read: when each node got the missed write, and which faults were active."""
     read, write = lag.read, _first_missed(lag)
     what = "delete" if write.value is None else f'write of "{text(write.value)}"'
-    told = [f"The {what} by {write.client} was acknowledged {lag.age:.1f} ms earlier."]
+    sentences = [f"The {what} by {write.client} was acknowledged {lag.age:.1f} ms earlier."]
     newer = {
-        one.value for one in accesses if one.kind == "write" and (one is write or one.start >= write.end)
+        access.value
+        for access in accesses
+        if access.kind == "write" and (access is write or access.start >= write.end)
     }
     newer.difference_update(read.seen or (None,))
 
-    def news(one: Holding) -> str:
+    def news(holding: Holding) -> str:
         """Say whether a node holds the missed write ("it"), "a later write", or neither ("")."""
-        found = newer.intersection(one.values or (None,)) if one.at_ms >= write.start else set()
+        found = newer.intersection(holding.values or (None,)) if holding.at_ms >= write.start else set()
         return "it" if write.value in found else "a later write" if found else ""
 
     def named(node: str) -> str:
         return f"{node} at {sites[node]}" if sites and node in sites else node
 
-    has = {one.node: news(one) for one in holdings if one.at_ms <= read.start}
-    for node in sorted({one.node for one in holdings}):
-        later = (one for one in holdings if one.node == node and one.at_ms > read.start and news(one))
+    has = {holding.node: news(holding) for holding in holdings if holding.at_ms <= read.start}
+    for node in sorted({holding.node for holding in holdings}):
+        later = (
+            holding
+            for holding in holdings
+            if holding.node == node and holding.at_ms > read.start and news(holding)
+        )
         if has.get(node):
-            told.append(f"{named(node)} had {has[node]}.")
+            sentences.append(f"{named(node)} had {has[node]}.")
         elif (got := next(later, None)) is None:
-            told.append(f"{named(node)} did not get it in this file.")
+            sentences.append(f"{named(node)} did not get it in this file.")
         else:
-            told.append(
+            sentences.append(
                 f"{named(node)} got {news(got)} {got.at_ms - read.start:.1f} ms after the read began."
             )
-    told.append(f"The client asked {named(read.node)}.")
-    told += [
-        f"Fault: {_format_fault(one)}."
-        for one in faults
-        if one.start_ms <= read.end and one.until_ms >= write.start
+    sentences.append(f"The client asked {named(read.node)}.")
+    sentences += [
+        f"Fault: {_format_fault(fault)}."
+        for fault in faults
+        if fault.start_ms <= read.end and fault.until_ms >= write.start
     ]
-    return " ".join(told)
+    return " ".join(sentences)
 
 
-def _result(one: Operation | TypedRequest | QueueRequest, shown: Sequence[bytes], shows: bool) -> str:
-    if one.outcome != "done":
-        return f"{one.outcome} ({one.reason})" if one.reason else one.outcome
+def _result(request: Operation | TypedRequest | QueueRequest, shown: Sequence[bytes], shows: bool) -> str:
+    if request.outcome != "done":
+        return f"{request.outcome} ({request.reason})" if request.reason else request.outcome
     return (" | ".join(map(text, shown)) or "nil") if shows else "OK"
 
 
-def _format_operation(one: Operation) -> str:
-    answer = _result(one, [seen.value for seen in one.values], not one.writes)
-    if one.words:
-        return f"{one.words}: {'done' if one.builds and one.outcome == 'done' else answer}"
-    verb = "DEL" if one.deletes else one.kind.upper() if one.builds else "SET" if one.writes else "GET"
-    return f"{verb} {text(one.value)}: {answer}" if one.value else f"{verb}: {answer}"
+def _format_operation(operation: Operation) -> str:
+    answer = _result(operation, [seen.value for seen in operation.values], not operation.writes)
+    if operation.words:
+        return f"{operation.words}: {'done' if operation.builds and operation.outcome == 'done' else answer}"
+    verb = (
+        "DEL"
+        if operation.deletes
+        else operation.kind.upper()
+        if operation.builds
+        else "SET"
+        if operation.writes
+        else "GET"
+    )
+    return f"{verb} {text(operation.value)}: {answer}" if operation.value else f"{verb}: {answer}"
 
 
-def _format_fault(one: Fault) -> str:
-    return fault_words(one.kind, one.nodes, one.others, one.detail)
+def _format_fault(fault: Fault) -> str:
+    return fault_words(fault.kind, fault.nodes, fault.others, fault.detail)

@@ -116,23 +116,23 @@ def read_trace(path: str, count: int, sample: float = 1.0) -> Trace:
 def _first_requests(lines: Iterator[tuple[TraceLine, int]], count: int, sample: float) -> Trace:
     taken: list[TraceLine] = []
     left_out, is_cut, is_coarse = 0, False, True
-    for line, times in lines:
+    for line, repeats in lines:
         if (
             sample < 1
             and int.from_bytes(blake2b(line.key.encode(), digest_size=4).digest()) >= sample * 2**32
         ):
             continue
-        room = min(times, count - len(taken))
-        taken += [line] * room
+        accepted = min(repeats, count - len(taken))
+        taken += [line] * accepted
         is_coarse &= line.time_s.is_integer()
-        if room < times:
+        if accepted < repeats:
             is_cut = True
             # In a coarse trace, count the rest of the last second, to know its rate.
             if not is_coarse or line.time_s != taken[-1].time_s:
                 break
-            left_out += times - room
-    last = sum(one.time_s == taken[-1].time_s for one in taken)
-    taken.sort(key=lambda one: one.time_s)
+            left_out += repeats - accepted
+    last = sum(request.time_s == taken[-1].time_s for request in taken)
+    taken.sort(key=lambda request: request.time_s)
     return Trace(taken, is_cut, is_coarse, last / (last + left_out) if left_out else 1.0)
 
 
@@ -182,12 +182,12 @@ def _split(line: str) -> tuple[str, list[str]]:
 def _column_indexes(header: Sequence[str]) -> dict[str, list[int]]:
     """Find the known columns in a header. Returns the indexes of each column's preferred title."""
     ranks: dict[str, dict[tuple[int, bool], list[int]]] = {}
-    for place, (name, unit) in enumerate(map(name_and_unit, header)):
+    for index, (name, unit) in enumerate(map(name_and_unit, header)):
         word = f"{name}_bytes".lstrip("_") if unit == "bytes" and name in ("", "key", "value") else name
         for column, names in _COLUMN_TITLES.items():
             if word in names:
-                ranks.setdefault(column, {}).setdefault((names.index(word), bool(unit)), []).append(place)
-    return {column: places[min(places)] for column, places in ranks.items()}
+                ranks.setdefault(column, {}).setdefault((names.index(word), bool(unit)), []).append(index)
+    return {column: indexes[min(indexes)] for column, indexes in ranks.items()}
 
 
 def _count_required(cells: Sequence[str]) -> int:
@@ -229,8 +229,8 @@ class _TraceReader:
         notes = self._skipped.notes("the trace")
         unread = [name for name in self._columns if name not in _COLUMN_TITLES and name != "''"]
         if unread and "value_size" not in self._columns:
-            told = ", ".join(unread)[:200]
-            notes += (f"Values have 100 bytes, because no column is named value_size. Not read: {told}.",)
+            listed = ", ".join(unread)[:200]
+            notes += (f"Values have 100 bytes, because no column is named value_size. Not read: {listed}.",)
         if self._times.is_guessed and self._times.form != "seconds":
             return (*notes, f"The timestamps were read as Unix times in {self._times.form}.")
         if self._times.is_guessed and self._header and first_s < _UNIX_S_MIN:
@@ -274,15 +274,15 @@ class _TraceReader:
             raise InvalidRequest(f"line {number} {cause}: {quoted(line)}")
 
     def _read_header(self, number: int, cells: list[str]) -> None:
-        places = _column_indexes(cells)
+        indexes = _column_indexes(cells)
         for name in _REQUIRED_COLUMNS:
-            if len(places.get(name, ())) != 1:
+            if len(indexes.get(name, ())) != 1:
                 has = ", ".join(cells)[:200]
                 raise InvalidRequest(f"line {number}: the header needs one column {name!r}, and has {has}")
-        names = {found[0]: name for name, found in places.items()}
+        names = {found[0]: name for name, found in indexes.items()}
         self._header = cells
-        self._columns = [names.get(place, quoted(cell)) for place, cell in enumerate(cells)]
-        unit = name_and_unit(cells[places["timestamp"][0]])[1]
+        self._columns = [names.get(index, quoted(cell)) for index, cell in enumerate(cells)]
+        unit = name_and_unit(cells[indexes["timestamp"][0]])[1]
         self._times = TimestampParser(unit if unit in UNITS_PER_S else "")
 
     def _request(self, number: int, cells: list[str]) -> tuple[TraceLine, int]:

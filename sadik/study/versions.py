@@ -70,10 +70,10 @@ def run(options: Options) -> Table:
     rows = []
     found = options.repeat(_measure_reads, items)
     for (failures, carts), runs in zip(points, found, strict=True):
-        reads = [len(one.times_ms) for one in runs]
+        reads = [len(run.times_ms) for run in runs]
         shares = [
             share_of(
-                [sum(n for seen, n in one.siblings.items() if least <= seen <= most) for one in runs], reads
+                [sum(n for seen, n in run.siblings.items() if least <= seen <= most) for run in runs], reads
             )
             for least, most in ((0, 0), (1, 1), (2, 2), (3, 3), (4, inf), (2, inf))
         ]
@@ -88,7 +88,7 @@ def run(options: Options) -> Table:
 
 
 def model(seed: int, per_s: float, changes: int) -> float:
-    """The modelled share of reads with several versions, for one cart with ``per_s`` changes a second."""
+    """The modelled share of reads with siblings, for one cart with ``per_s`` changes per second."""
     rng = random_of(seed, "model")
     versions, several = {-1}, 0
     thinking: list[tuple[float, int, set[int]]] = []
@@ -126,14 +126,17 @@ def _measure_reads(seed: str, item: tuple[str, int, int, int]) -> Answers:
 
         async def everywhere(seconds: float) -> Answers:
             # Each node is its own site, so that its clients are cut off with it.
-            loads = [bed.load(change, per_s=per_s / NODES, seconds=seconds, site=one) for one in range(NODES)]
+            loads = [
+                bed.load(change, per_s=per_s / NODES, seconds=seconds, site=site) for site in range(NODES)
+            ]
             return Load.sum(await bed.together(*loads)).reads
 
         await bed.client().fill([b"cart %d" % number for number in range(carts)])
         seconds = changes / per_s
         if failures == "split":
             bed.meanwhile(split())
-            # Measure whole periods, so that the share of time in a split does not depend on the start.
+            # Measure whole periods, so that the share of time in a network partition does not depend on the
+            # start.
             seconds = 3 * SPLIT_S * max(1, round(seconds / (3 * SPLIT_S)))
         await everywhere(WARM_UP * carts / per_s)
         return await everywhere(seconds)

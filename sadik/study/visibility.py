@@ -61,7 +61,7 @@ def run(options: Options) -> Table:
     for point, runs in zip(points, found, strict=True):
         measured = [share_of(fresh, [writes] * len(runs)) for fresh in zip(*runs, strict=True)]
         expected = _model(random_of(options.seed, repr(point)), *point)
-        off = np.array([one.value for one in measured]) - expected
+        off = np.array([estimate.value for estimate in measured]) - expected
         rows.append((*point, float(np.sqrt(np.mean(off**2))), writes * len(runs) * len(TIMES_MS)))
         curves += [(*point, *row) for row in zip(TIMES_MS, measured, expected, strict=True)]
     columns = ("link_ms", "disk_ms", "r", "w")

@@ -111,7 +111,7 @@ class Candidate(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """The figures of one layout."""
+    """The statistics of one layout. The module's docstring defines them."""
 
     fullest: float
     loss_chance: float
@@ -148,7 +148,7 @@ def run(options: Options) -> Table:
 def figures_of(
     layout: Layout, dead: NodeId, new: LayoutNode, group: PartGroup = INSTALLED_PLACEMENTS
 ) -> Figures:
-    """Compute a layout's figures, for the death of the node ``dead`` and for the join of ``new``."""
+    """Compute a layout's statistics, for the death of the node ``dead`` and the join of ``new``."""
     held = layout.held()[0]
     mean = float(held.mean())
     sent, received = copies_of(layout, LayoutChange("leave", dead), dead, group)
@@ -166,7 +166,8 @@ def figures_of(
         refill_minutes=int(held[layout.names.index(dead)]) / mean * NODE_MINUTES,
         join_moved=join_received.total() / (int(held.sum()) / (len(held) + 1)),
         join_sources=len(join_sent),
-        two_dead_chance=len({pair for one in sets for pair in combinations(one, 2)}) / comb(nodes, 2),
+        two_dead_chance=len({pair for replica_set in sets for pair in combinations(replica_set, 2)})
+        / comb(nodes, 2),
         # Any of a set's nodes may die first, and the others must die before its repair ends.
         losses_a_year=len(sets) * N * DEATHS_A_YEAR * exposed ** (N - 1),
     )
@@ -177,7 +178,7 @@ def copies_of(
 ) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """Count the partitions that each node sends and receives after a change.
 
-    As in a real move, a new replica fetches each partition from the old replica that it has used least.
+    As in real rebalancing, a new replica fetches each partition from the old replica that it has used least.
     """
     after = plan_of(layout, (change,), group).after
     asked: dict[NodeId, Counter[NodeId]] = {}
@@ -253,7 +254,10 @@ def _placements(given: Mapping[str, Sequence[Any]]) -> list[Candidate]:
 
 def _sizes(given: Mapping[str, Sequence[Any]]) -> list[Size]:
     """The cluster sizes to study. Raises InvalidRequest."""
-    sizes = [Size(*one) for one in product(*(given.get(name, usual) for name, usual in _DEFAULTS.items()))]
+    sizes = [
+        Size(*combination)
+        for combination in product(*(given.get(name, usual) for name, usual in _DEFAULTS.items()))
+    ]
     for size in sizes:
         if size.sites > size.nodes:
             raise InvalidRequest(f"--vary: {size.sites} sites need at least as many nodes, not {size.nodes}")

@@ -1,7 +1,8 @@
-"""Checks whether the accesses of one key fit into one order that respects real time.
+"""Checks whether the accesses of one key are linearizable.
 
-If each value names one write, a write and its reads stand together in that order, and the check compares
-these groups in O(n log n). Otherwise the question is NP-complete, and a search with a limit answers it.
+If all written values are distinct, a write and the reads that return its value must be adjacent in the
+linearization, and the check compares these groups in O(n log n). Otherwise the problem is NP-complete, and a
+depth-first search with a step limit decides it. ``verdicts.py`` is the caller.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def is_linearizable(accesses: Sequence[Access], steps_max: int = STEPS_MAX) -> b
 
     A read that shows siblings is never linearizable.
     """
-    if any(len(one.seen) > 1 for one in accesses):
+    if any(len(access.seen) > 1 for access in accesses):
         return False
     if is_distinct(accesses):
         return _check_by_groups(accesses)
@@ -36,20 +37,20 @@ def _check_by_groups(accesses: Sequence[Access]) -> bool:
 
     Two groups conflict if each has an access that precedes an access of the other.
     """
-    writes = {(one.value,): one for one in accesses if one.kind == "write"}
-    # For each group its first end and its last start. The absent key is written before everything.
+    writes = {(access.value,): access for access in accesses if access.kind == "write"}
+    # Each group's earliest end and latest start. The initial absence counts as a write before all others.
     groups: dict[tuple[bytes | None, ...], tuple[float, float]] = {(): (-inf, -inf)}
-    groups.update({value: (one.end, one.start) for value, one in writes.items()})
-    for one in accesses:
-        if one.kind == "read":
-            if one.seen and (one.seen not in groups or one.end <= writes[one.seen[0],].start):
+    groups.update({value: (write.end, write.start) for value, write in writes.items()})
+    for access in accesses:
+        if access.kind == "read":
+            if access.seen and (access.seen not in groups or access.end <= writes[access.seen[0],].start):
                 return False
-            end, start = groups[one.seen]
-            groups[one.seen] = min(end, one.end), max(start, one.start)
+            end, start = groups[access.seen]
+            groups[access.seen] = min(end, access.end), max(start, access.start)
     ends, starts = zip(*sorted(groups.values()), strict=True)
     latest = list(accumulate(starts, max))
-    for place, (end, start) in enumerate(zip(ends, starts, strict=True)):
-        before = min(place, bisect_right(ends, start))
+    for index, (end, start) in enumerate(zip(ends, starts, strict=True)):
+        before = min(index, bisect_right(ends, start))
         if before and latest[before - 1] >= end:
             return False
     return True
@@ -57,19 +58,19 @@ def _check_by_groups(accesses: Sequence[Access]) -> bool:
 
 def _check_by_search(accesses: Sequence[Access], steps_max: int) -> bool | None:
     """Search depth first for an order. A state is the set of placed accesses, and the value after them."""
-    ordered = sorted(accesses, key=lambda one: one.start)
-    needed = sum(1 << place for place, one in enumerate(ordered) if one.end < inf)
+    ordered = sorted(accesses, key=lambda access: access.start)
+    needed = sum(1 << index for index, access in enumerate(ordered) if access.end < inf)
     stack: list[tuple[int, bytes | None]] = [(0, None)]
-    known = set(stack)
+    visited = set(stack)
     while stack:
         placed, value = stack.pop()
         if placed & needed == needed:
             return True
-        if len(known) > steps_max:
+        if len(visited) > steps_max:
             return None
         for state in _next_states(ordered, placed, value):
-            if state not in known:
-                known.add(state)
+            if state not in visited:
+                visited.add(state)
                 stack.append(state)
     return False
 
@@ -78,39 +79,39 @@ def _next_states(
     ordered: Sequence[Access], placed: int, value: bytes | None
 ) -> list[tuple[int, bytes | None]]:
     """The states after each access that may come next. The access that ends first is last in the list."""
-    found: list[tuple[float, int, bytes | None]] = []
-    # Of several equal writes of unknown outcome any one may stand for the others.
-    guesses: dict[tuple[bytes | None, ...], tuple[float, int, bytes | None]] = {}
+    successors: list[tuple[float, int, bytes | None]] = []
+    # Equal writes with an unknown outcome are interchangeable, so only one of them is tried.
+    indeterminate: dict[tuple[bytes | None, ...], tuple[float, int, bytes | None]] = {}
     wanted: set[tuple[bytes, ...]] = set()
     has_appends = False
     first_end, left = inf, ~placed & ((1 << len(ordered)) - 1)
     while left:
         bit = left & -left
         left ^= bit
-        one = ordered[bit.bit_length() - 1]
-        if one.start >= first_end:
+        access = ordered[bit.bit_length() - 1]
+        if access.start >= first_end:
             break
-        first_end = min(first_end, one.end)
-        fits = one.seen == (() if value is None else (value,))
-        if one.kind == "read" and fits:
-            # A read changes nothing, so no order needs it later.
+        first_end = min(first_end, access.end)
+        fits = access.seen == (() if value is None else (value,))
+        if access.kind == "read" and fits:
+            # A read does not change the value, so it is always safe to linearize it now.
             return [(placed | bit, value)]
-        if one.kind in ("read", "cas"):
-            wanted.add(one.seen)
-        if one.kind == "append":
+        if access.kind in ("read", "cas"):
+            wanted.add(access.seen)
+        if access.kind == "append":
             has_appends = True
-            found.append((one.end, placed | bit, (value or b"") + (one.value or b"") or None))
-        elif one.kind == "write" or (one.kind == "cas" and fits):
-            if one.end < inf:
-                found.append((one.end, placed | bit, one.value))
-            elif one.value != value:
-                guesses.setdefault(
-                    (one.value, *[value] * (one.kind == "cas")), (inf, placed | bit, one.value)
+            successors.append((access.end, placed | bit, (value or b"") + (access.value or b"") or None))
+        elif access.kind == "write" or (access.kind == "cas" and fits):
+            if access.end < inf:
+                successors.append((access.end, placed | bit, access.value))
+            elif access.value != value:
+                indeterminate.setdefault(
+                    (access.value, *[value] * (access.kind == "cas")), (inf, placed | bit, access.value)
                 )
     # An order needs a write of unknown outcome only right before an access that depends on its value.
-    found += [
+    successors += [
         guess
-        for guess in guesses.values()
+        for guess in indeterminate.values()
         if has_appends or (() if guess[2] is None else (guess[2],)) in wanted
     ]
-    return [state[1:] for state in sorted(found, key=lambda state: -state[0])]
+    return [state[1:] for state in sorted(successors, key=lambda state: -state[0])]

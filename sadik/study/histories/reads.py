@@ -1,7 +1,8 @@
 """Checks each read for staleness, unwritten values, and broken session guarantees.
 
-A write is *older* than another one if it ended before the other began, or if the other's client knew of it.
-An absent key is older than every write. A read *misses* a write of its key if all that it shows is older.
+A write is *older* than another write if it ended before the other began, or if the other write's client knew
+of it (causal order). An absent key is older than every write. A read *misses* a write of its key if all the
+values that the read returns are older than that write.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Lag(NamedTuple):
     def age(self) -> float:
         """The time from the end of the first missed write to the start of the read."""
         # Equal times were moved apart by less than a nanosecond.
-        return round(self.read.start - min(one.end for one in self.missed), 6)
+        return round(self.read.start - min(write.end for write in self.missed), 6)
 
 
 def unwritten(accesses: Sequence[Access]) -> list[Access]:
@@ -47,10 +48,10 @@ def unwritten(accesses: Sequence[Access]) -> list[Access]:
     """
     whole: dict[bytes, dict[bytes, float]] = defaultdict(dict)
     appended: dict[bytes, dict[bytes, float]] = defaultdict(dict)
-    for one in accesses:
-        if one.value is not None:
-            starts = (appended if one.kind == "append" else whole)[one.key]
-            starts[one.value] = min(one.start, starts.get(one.value, inf))
+    for access in accesses:
+        if access.value is not None:
+            starts = (appended if access.kind == "append" else whole)[access.key]
+            starts[access.value] = min(access.start, starts.get(access.value, inf))
     sizes = {key: sorted(set(map(len, parts))) for key, parts in appended.items()}
 
     def is_written(key: bytes, value: bytes, before: float) -> bool:
@@ -68,31 +69,32 @@ def unwritten(accesses: Sequence[Access]) -> list[Access]:
         return False
 
     return [
-        one
-        for one in accesses
-        if one.end < inf and not all(is_written(one.key, value, one.end) for value in one.seen)
+        access
+        for access in accesses
+        if access.end < inf and not all(is_written(access.key, value, access.end) for value in access.seen)
     ]
 
 
 def lags(accesses: Sequence[Access]) -> Iterator[Lag]:
-    """The stale reads of keys that have only reads and writes, key by key.
+    """Yield the stale reads, key by key. The keys must have only reads and writes.
 
-    If several writes may have given a read its value, or several deletes, the one that ends last counts.
+    If several writes (or several deletes) could be the source of a read's result, the one that ends last is
+    assumed.
     """
     for own in by_key(accesses).values():
-        writes = sorted((one for one in own if one.kind == "write"), key=lambda one: one.start)
-        starts = [one.start for one in writes]
+        writes = sorted((access for access in own if access.kind == "write"), key=lambda one: one.start)
+        starts = [write.start for write in writes]
         # By value: the start of each of its writes, and the latest end up to that write.
         ends: dict[bytes | None, list[tuple[float, float]]] = {None: [(-inf, -inf)]}
-        for one in writes:
-            known = ends.setdefault(one.value, [(-inf, inf)])
-            known.append((one.start, max(one.end, known[-1][1]) if len(known) > 1 else one.end))
+        for write in writes:
+            known = ends.setdefault(write.value, [(-inf, inf)])
+            known.append((write.start, max(write.end, known[-1][1]) if len(known) > 1 else write.end))
         for read in own:
             if read.kind == "read":
                 sources = (ends.get(value, [(-inf, inf)]) for value in read.seen or (None,))
-                shown = max(some[bisect_left(some, (read.end,)) - 1][1] for some in sources)
+                shown = max(value_ends[bisect_left(value_ends, (read.end,)) - 1][1] for value_ends in sources)
                 between = writes[bisect_left(starts, shown) : bisect_left(starts, read.start)]
-                if missed := [one for one in between if one.end <= read.start]:
+                if missed := [write for write in between if write.end <= read.start]:
                     yield Lag(read, missed)
 
 
@@ -111,44 +113,46 @@ def broken_guarantees(accesses: Sequence[Access]) -> dict[str, list[Access]]:
 
     Cost: three bits for each pair of writes, at most.
     """
-    writes = sorted((one for one in accesses if one.kind == "write"), key=lambda one: one.start)
-    places = {(one.key, one.value): place for place, one in enumerate(writes)}
+    writes = sorted((access for access in accesses if access.kind == "write"), key=lambda one: one.start)
+    indexes = {(write.key, write.value): index for index, write in enumerate(writes)}
     of_key: dict[bytes, int] = defaultdict(int)
-    for place, one in enumerate(writes):
-        of_key[one.key] |= 1 << place
+    for index, access in enumerate(writes):
+        of_key[access.key] |= 1 << index
     clients: dict[str, _RequiredWrites] = defaultdict(_RequiredWrites)
     at_start: dict[Access, _RequiredWrites] = {}
-    found: dict[str, list[Access]] = {name: [] for name in GUARANTEES}
+    violations: dict[str, list[Access]] = {name: [] for name in GUARANTEES}
 
     def misses(candidates: int, shown: Sequence[int]) -> bool:
-        while candidates and (place := candidates.bit_length() - 1) > max(shown, default=-1):
-            start, past = writes[place].start, at_start[writes[place]].past
-            if all(writes[one].end <= start or past >> one & 1 for one in shown):
+        while candidates and (index := candidates.bit_length() - 1) > max(shown, default=-1):
+            start, past = writes[index].start, at_start[writes[index]].past
+            if all(writes[shown_index].end <= start or past >> shown_index & 1 for shown_index in shown):
                 return True
-            candidates ^= 1 << place
+            candidates ^= 1 << index
         return False
 
-    events = [(one.start, True, one) for one in accesses] + [(one.end, False, one) for one in accesses]
-    for at, begins, one in sorted(events, key=lambda event: event[:2]):
-        known = clients[one.client]
+    events = [(access.start, True, access) for access in accesses] + [
+        (one.end, False, one) for one in accesses
+    ]
+    for at, begins, access in sorted(events, key=lambda event: event[:2]):
+        known = clients[access.client]
         if begins:
-            at_start[one] = known
-        elif one.kind == "write" and at < inf:
-            bit = 1 << places[one.key, one.value]
-            clients[one.client] = known._replace(written=known.written | bit, past=known.past | bit)
-        elif one.kind == "read":
-            promised = at_start.pop(one)
-            shown = [places.get((one.key, value), -1) for value in one.seen]
-            if any(place < 0 or writes[place] not in at_start for place in shown):
+            at_start[access] = known
+        elif access.kind == "write" and at < inf:
+            bit = 1 << indexes[access.key, access.value]
+            clients[access.client] = known._replace(written=known.written | bit, past=known.past | bit)
+        elif access.kind == "read":
+            promised = at_start.pop(access)
+            shown = [indexes.get((access.key, value), -1) for value in access.seen]
+            if any(index < 0 or writes[index] not in at_start for index in shown):
                 continue
             for name, mask in zip(GUARANTEES, promised, strict=True):
-                if misses(mask & of_key[one.key], shown):
-                    found[name].append(one)
-            for place in shown:
-                writer, bit = at_start[writes[place]], 1 << place
+                if misses(mask & of_key[access.key], shown):
+                    violations[name].append(access)
+            for index in shown:
+                writer, bit = at_start[writes[index]], 1 << index
                 learnt = (0, bit, writer.written, writer.seen, writer.past | bit)
                 known = _RequiredWrites(
                     *(own | more if more else own for own, more in zip(known, learnt, strict=True))
                 )
-            clients[one.client] = known
-    return found
+            clients[access.client] = known
+    return violations

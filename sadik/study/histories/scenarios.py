@@ -1,9 +1,9 @@
 """Turns the counter-example of a run file into a scenario that ``sadik sim scenario`` plays.
 
-The scenario has the requests of the counter-example, one after another, on a new cluster with the quorums of
-the run. It does not have the faults of the run. A search finds the simplest fault that gives the reads the
-same answers. A model of two sides proposes plans, and the code that ships plays them. A plan counts only if
-its play breaks the same consistency model.
+The scenario runs the counter-example's requests sequentially, on a new cluster with the quorums of the run.
+It does not repeat the run's faults. Instead, a search finds the simplest fault that makes the reads return
+the same values: an abstract model of a two-sided network partition proposes fault plans, and simulated nodes
+with the real code execute them. A plan is accepted only if its execution violates the same consistency model.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ STEPS_MAX: Final = 8
 PLAYS_MAX: Final = 16
 _WAIT_MS_MAX: Final = 60_000
 _DETECTION_MS: Final = 1000
-"""After this time the nodes of a scenario take each other for down."""
+"""The time after which a scenario's nodes consider unreachable peers down."""
 
 
 class _ScenarioStep(NamedTuple):
@@ -43,12 +43,12 @@ class _ScenarioStep(NamedTuple):
 
 
 class _SplitPlan(NamedTuple):
-    """A candidate fault for the scenario: a split during some steps, or a power cut.
+    """A candidate fault for the scenario: a network partition during some steps, or a power cut.
 
     Attributes:
-        first: The first step in the split.
-        sides: The side, 0 or 1, of each step in the split. The split heals after them.
-        lost: The power of all nodes is cut before this step; -1 for never.
+        first: The first step that runs during the partition.
+        sides: The side, 0 or 1, of each step during the partition, which heals after these steps.
+        lost: The step before which all nodes lose power; -1 for none.
     """
 
     first: int = 0
@@ -67,11 +67,11 @@ def scenario_of(run: History, verdict: Verdict, *, versions: int = 1, age_ms: fl
         versions, age_ms: As they were given to ``judge``.
     """
     steps = _steps(run, verdict.example)
-    numbers = {one.number for one in verdict.example}
-    asked = [one for one in run.operations if one.number in numbers]
+    numbers = {access.number for access in verdict.example}
+    asked = [operation for operation in run.operations if operation.number in numbers]
     setup = run.setup
-    r = min((one.r or setup.r for one in asked if not one.writes), default=setup.r)
-    w = min((one.w or setup.w for one in asked if one.writes), default=setup.w)
+    r = min((operation.r or setup.r for operation in asked if not operation.writes), default=setup.r)
+    w = min((operation.w or setup.w for operation in asked if operation.writes), default=setup.w)
     nodes = ascii_uppercase[: min(len(setup.nodes), NODES_MAX)]
     wait_ms = ceil(age_ms) + 1 if " ms " in verdict.model else 0
     if not steps or not 0 < min(r, w) <= max(r, w) <= setup.n or wait_ms > _WAIT_MS_MAX:
@@ -90,8 +90,8 @@ def scenario_of(run: History, verdict: Verdict, *, versions: int = 1, age_ms: fl
         if wait_ms:
             lines.insert(len(lines) - 1, f"wait {wait_ms}ms")
         texts = [
-            one if isinstance(one, str) else f"{one[1].access.client}@{one[0]}> {one[1].command}"
-            for one in lines
+            line if isinstance(line, str) else f"{line[1].access.client}@{line[0]}> {line[1].command}"
+            for line in lines
         ]
         scenario = parse("\n".join([*head, *texts]))
         try:
@@ -101,7 +101,7 @@ def scenario_of(run: History, verdict: Verdict, *, versions: int = 1, age_ms: fl
         played = _played_accesses(lines, outputs[1:])
         if played is not None:
             verdicts = judge(Accesses(played), versions=versions, age_ms=age_ms)
-            if any(one.broken for one in verdicts if one.model == verdict.model):
+            if any(replayed.broken for replayed in verdicts if replayed.model == verdict.model):
                 return scenario.render(outputs)
     return None
 
@@ -110,13 +110,15 @@ def _steps(run: History, example: Sequence[Access]) -> list[_ScenarioStep]:
     """The requests in an order that keeps real time, and has each write before the reads that show it."""
     if len(example) > STEPS_MAX:
         return []
-    ordered = sorted(example, key=lambda one: one.end if one.kind == "read" else one.start)
-    keys = {key: b"k%d" % place for place, key in enumerate(dict.fromkeys(one.key for one in ordered), 1)}
-    written = dict.fromkeys((one.key, one.value) for one in ordered if one.value is not None)
-    values = {pair: b"v%d" % place for place, pair in enumerate(written, 1)}
-    if any((one.key, value) not in values for one in ordered for value in one.seen):
+    ordered = sorted(example, key=lambda access: access.end if access.kind == "read" else access.start)
+    keys = {
+        key: b"k%d" % number for number, key in enumerate(dict.fromkeys(access.key for access in ordered), 1)
+    }
+    written = dict.fromkeys((access.key, access.value) for access in ordered if access.value is not None)
+    values = {pair: b"v%d" % number for number, pair in enumerate(written, 1)}
+    if any((access.key, value) not in values for access in ordered for value in access.seen):
         return []
-    operations = {one.number: one for one in run.operations}
+    operations = {operation.number: operation for operation in run.operations}
     steps = []
     for one in ordered:
         operation = operations[one.number]
@@ -136,14 +138,14 @@ def _steps(run: History, example: Sequence[Access]) -> list[_ScenarioStep]:
 
 
 def _plans(count: int, *, may_lose: bool) -> Iterator[_SplitPlan]:
-    """Yield the plans from the simplest on: no fault, splits by their length, then power cuts."""
+    """Yield the plans, simplest first: no fault, network partitions by length, then power cuts."""
     yield _SplitPlan()
     spans = combinations_with_replacement(range(count + 1), 2)
     for first, stop in sorted(spans, key=lambda span: (span[1] - span[0], -span[1])):
         for sides in product((0, 1), repeat=max(0, stop - first - 1)):
             if 1 in sides:
                 yield _SplitPlan(first, (0, *sides))
-    yield from (_SplitPlan(lost=place) for place in range(1, count) if may_lose)
+    yield from (_SplitPlan(lost=index) for index in range(1, count) if may_lose)
 
 
 def _explains_reads(steps: Sequence[_ScenarioStep], plan: _SplitPlan) -> bool:
@@ -151,10 +153,10 @@ def _explains_reads(steps: Sequence[_ScenarioStep], plan: _SplitPlan) -> bool:
     # For each side, the step numbers of the writes that it knows, and of those that are replaced.
     known: list[set[int]] = [set(), set()]
     replaced: list[set[int]] = [set(), set()]
-    for place, (access, verb) in enumerate(steps):
-        if place == plan.lost:
+    for index, (access, verb) in enumerate(steps):
+        if index == plan.lost:
             known, replaced = [set(), set()], [set(), set()]
-        at = place - plan.first
+        at = index - plan.first
         sides = [plan.sides[at]] if 0 <= at < len(plan.sides) else [0, 1]
         gone = set().union(*(replaced[side] for side in sides))
         held = sorted(i for side in sides for i in known[side] - gone if steps[i].access.key == access.key)
@@ -164,7 +166,7 @@ def _explains_reads(steps: Sequence[_ScenarioStep], plan: _SplitPlan) -> bool:
                 return False
             continue
         for side in sides:
-            known[side].add(place)
+            known[side].add(index)
             replaced[side].update(() if verb == "SADIK.PUT" else held)
     return True
 
@@ -181,14 +183,15 @@ def _candidates(
             continue
         inside = list(zip(steps[plan.first :], plan.sides, strict=False))
         needs = [
-            max(r if one.access.kind == "read" else w for one, at in inside if at == side) for side in (0, 1)
+            max(r if step.access.kind == "read" else w for step, at in inside if at == side)
+            for side in (0, 1)
         ]
         if sum(needs) <= len(nodes):
             yield _scenario_lines(
                 steps, plan, _split_nodes(nodes, needs), _DETECTION_MS if max(needs) > 1 else 0
             )
         else:
-            # A node that has not noticed the split yet takes a write, whose outcome is unknown.
+            # A node that has not detected the partition yet accepts a write, whose outcome is unknown.
             later += [
                 _scenario_lines(steps, plan, pair) for pair in ((nodes[0], nodes[1:]), (nodes[1:], nodes[0]))
             ]
@@ -208,9 +211,9 @@ def _scenario_lines(
     steps: Sequence[_ScenarioStep], plan: _SplitPlan, sides: tuple[str, str], wait_ms: int = 0
 ) -> list[_Line]:
     lines: list[_Line] = []
-    everybody = " ".join(sorted({*sides[0], *sides[1]}))
-    for place, step in enumerate(steps):
-        at = place - plan.first
+    all_nodes = " ".join(sorted({*sides[0], *sides[1]}))
+    for index, step in enumerate(steps):
+        at = index - plan.first
         if plan.sides and at == 0:
             lines += [
                 f"split {' '.join(sides[0])} | {' '.join(sides[1])}",
@@ -218,9 +221,9 @@ def _scenario_lines(
             ]
         elif plan.sides and at == len(plan.sides):
             lines += ["heal", "settle"]
-        elif place == plan.lost:
-            lines += [f"power-cut {everybody}", f"start {everybody}", "settle"]
-        lines.append((sides[plan.sides[at]][0] if 0 <= at < len(plan.sides) else everybody[0], step))
+        elif index == plan.lost:
+            lines += [f"power-cut {all_nodes}", f"start {all_nodes}", "settle"]
+        lines.append((sides[plan.sides[at]][0] if 0 <= at < len(plan.sides) else all_nodes[0], step))
     return lines
 
 
@@ -232,7 +235,11 @@ def _played_accesses(lines: Sequence[_Line], outputs: Sequence[Sequence[str]]) -
             now_ms += int(line[5:-2]) if line.startswith("wait ") else 0
             continue
         access = line[1].access
-        reply = next(found[1] for one in output if (found := re.search(rf"  {access.client}: (.*)", one)))
+        reply = next(
+            found[1]
+            for output_line in output
+            if (found := re.search(rf"  {access.client}: (.*)", output_line))
+        )
         has_failed = bool(re.search(r"^error: |cannot be reached|\((unknown|not sent)\)$", reply))
         if access.kind == "read":
             if has_failed or set(re.findall(rb"\bv\d+\b", reply.encode())) != set(access.seen):

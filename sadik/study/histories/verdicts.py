@@ -46,7 +46,8 @@ class Verdict:
         unjudged: How many could not be judged.
         example: Accesses that break the model by themselves.
         causes: Why reads or keys were not judged, and how many for each cause.
-        requests: Exact requests that break the model by themselves, if there is no ``example``.
+        requests: Strongly consistent requests that violate the model by themselves, if there is no
+            ``example``.
     """
 
     model: str
@@ -73,47 +74,57 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
         versions, age_ms: The bounds of staleness: how many writes a read may miss, and for how long.
     """
     keys = by_key(history.accesses)
-    answers = {key: is_linearizable(own) for key, own in keys.items()}
+    linearizable = {key: is_linearizable(own) for key, own in keys.items()}
     groups = exact.judged(history.exact, history.run.setup.skew_ms if history.run else 0)
     distinct = {key for key, own in keys.items() if is_distinct(own)}
-    named = [one for one in history.accesses if one.key in distinct]
-    reads = [one for one in history.accesses if one.kind == "read"]
-    invented = [one for one in unwritten(history.accesses) if one.kind == "read"]
-    total = len(reads) + sum(one.reads for one in groups) + sum(gap.reads for gap in history.gaps)
+    distinct_accesses = [access for access in history.accesses if access.key in distinct]
+    reads = [access for access in history.accesses if access.kind == "read"]
+    invented = [access for access in unwritten(history.accesses) if access.kind == "read"]
+    total = len(reads) + sum(group.reads for group in groups) + sum(gap.reads for gap in history.gaps)
 
-    # A linearizable key keeps all other models. So its reads are judged, even if its values repeat.
-    hidden: Counter[str] = Counter({gap.cause: gap.reads for gap in history.gaps})
+    # A linearizable key satisfies all other models, so its reads count as judged even if values repeat.
+    unjudged: Counter[str] = Counter({gap.cause: gap.reads for gap in history.gaps})
     for group in groups:
         if not group.is_linearizable:
-            hidden[_CAUSE_NO_ORDER] += group.reads
-    unnamed = hidden + Counter(
-        _CAUSE_REPEATED for one in reads if one.key not in distinct and not answers[one.key]
+            unjudged[_CAUSE_NO_ORDER] += group.reads
+    unjudged_session = unjudged + Counter(
+        _CAUSE_REPEATED for read in reads if read.key not in distinct and not linearizable[read.key]
     )
-    unnamed[_CAUSE_UNWRITTEN] = sum(one.key in distinct for one in invented)
+    unjudged_session[_CAUSE_UNWRITTEN] = sum(read.key in distinct for read in invented)
 
-    # But a client may learn of a write through such a key, and miss it at a key that is not linearizable.
-    chained = unnamed.copy()
-    if not all(answers[key] for key in distinct):
-        chained[_CAUSE_REPEATED] = sum(one.key not in distinct for one in reads)
+    # A client may learn of a write by reading a key with repeated values, and then miss that write at a key
+    # that is not linearizable. In that case the cross-key guarantees cannot judge such reads.
+    unjudged_cross_key = unjudged_session.copy()
+    if not all(linearizable[key] for key in distinct):
+        unjudged_cross_key[_CAUSE_REPEATED] = sum(read.key not in distinct for read in reads)
 
     # The bounds of staleness allow repeated values, but each write must set the whole value.
-    whole = {key for key, own in keys.items() if is_register(own)}
-    registers = [one for one in history.accesses if one.key in whole]
-    updated = hidden + Counter(
-        _CAUSE_UPDATED for one in reads if one.key not in whole and not answers[one.key]
+    register_keys = {key for key, own in keys.items() if is_register(own)}
+    registers = [access for access in history.accesses if access.key in register_keys]
+    unjudged_staleness = unjudged + Counter(
+        _CAUSE_UPDATED for read in reads if read.key not in register_keys and not linearizable[read.key]
     )
-    updated[_CAUSE_UNWRITTEN] = sum(one.key in whole for one in invented)
+    unjudged_staleness[_CAUSE_UNWRITTEN] = sum(read.key in register_keys for read in invented)
 
     def verdict(model: str, broken: int, example: Sequence[Access], causes: Counter[str]) -> Verdict:
         return Verdict(model, "reads", total - causes.total(), broken, causes.total(), example, dict(+causes))
 
-    verdicts = [verdict("written values", len(invented), invented[:1], hidden)]
-    if sum(one.kind != "read" for one in named) > WRITES_MAX:
+    verdicts = [verdict("written values", len(invented), invented[:1], unjudged)]
+    if sum(access.kind != "read" for access in distinct_accesses) > WRITES_MAX:
         verdicts += [verdict(name, 0, (), Counter({_CAUSE_TOO_LONG: total})) for name in GUARANTEES]
     else:
-        for name, broken in broken_guarantees(named).items():
-            example = _smallest_example(named, broken, partial(_reads_that_break, name), one_key=False)
-            verdicts.append(verdict(name, len(broken), example, chained if name in _ACROSS_KEYS else unnamed))
+        for name, broken in broken_guarantees(distinct_accesses).items():
+            example = _smallest_example(
+                distinct_accesses, broken, partial(_reads_that_break, name), one_key=False
+            )
+            verdicts.append(
+                verdict(
+                    name,
+                    len(broken),
+                    example,
+                    unjudged_cross_key if name in _ACROSS_KEYS else unjudged_session,
+                )
+            )
     bounds = {
         f"at most {versions} version{'s' * (versions != 1)} behind": partial(_stale_reads, versions, inf),
         f"at most {age_ms:g} ms behind": partial(_stale_reads, inf, age_ms),
@@ -123,31 +134,38 @@ def judge(history: Accesses, *, versions: int = 1, age_ms: float = 100) -> list[
         if history.is_timed or " ms " not in model:
             stale = find(registers)
             verdicts.append(
-                verdict(model, len(stale), _smallest_example(registers, stale, find, one_key=True), updated)
+                verdict(
+                    model,
+                    len(stale),
+                    _smallest_example(registers, stale, find, one_key=True),
+                    unjudged_staleness,
+                )
             )
         else:
             verdicts.append(verdict(model, 0, (), Counter({_CAUSE_UNTIMED: total})))
-    return [*verdicts, _linearizability_verdict(history, answers, groups)]
+    return [*verdicts, _linearizability_verdict(history, linearizable, groups)]
 
 
 def _linearizability_verdict(
-    history: Accesses, answers: Mapping[bytes, bool | None], groups: Sequence[exact.RequestGroup]
+    history: Accesses, linearizable: Mapping[bytes, bool | None], groups: Sequence[exact.RequestGroup]
 ) -> Verdict:
     keys = by_key(history.accesses)
     failing = sorted(
-        (own for key, own in keys.items() if answers[key] is False),
+        (own for key, own in keys.items() if linearizable[key] is False),
         key=lambda own: (not is_distinct(own), len(own)),
     )
     # A key whose judged part is broken is broken. Each other key with a gap is not judged.
-    open_keys = {key: gap.cause for gap in history.gaps for key in gap.keys if answers.get(key) is not False}
-    open_keys |= {key: _CAUSE_GAVE_UP for key, answer in answers.items() if answer is None}
+    open_keys = {
+        key: gap.cause for gap in history.gaps for key in gap.keys if linearizable.get(key) is not False
+    }
+    open_keys |= {key: _CAUSE_GAVE_UP for key, answer in linearizable.items() if answer is None}
     causes = Counter(open_keys.values())
-    causes[_CAUSE_GAVE_UP] += sum(one.keys for one in groups if one.is_linearizable is None)
-    total = len(keys.keys() | open_keys.keys()) + sum(one.keys for one in groups)
-    disordered = [one for one in groups if one.is_linearizable is False]
+    causes[_CAUSE_GAVE_UP] += sum(group.keys for group in groups if group.is_linearizable is None)
+    total = len(keys.keys() | open_keys.keys()) + sum(group.keys for group in groups)
+    disordered = [group for group in groups if group.is_linearizable is False]
     example = min(map(_linearizability_example, failing[:_EXAMPLES_TRIED]), key=len, default=[])
     requests = [] if example else min(map(exact.example, disordered[:_EXAMPLES_TRIED]), key=len, default=[])
-    broken = len(failing) + sum(one.keys for one in disordered)
+    broken = len(failing) + sum(group.keys for group in disordered)
     return Verdict(
         "linearizable",
         "keys",
@@ -176,28 +194,36 @@ def _smallest_example(
     one_key: bool,
 ) -> list[Access]:
     examples = []
-    for read in sorted(broken, key=lambda one: one.end)[:_EXAMPLES_TRIED]:
+    for read in sorted(broken, key=lambda access: access.end)[:_EXAMPLES_TRIED]:
         before = [
-            one for one in accesses if (one.end <= read.end if one.kind == "read" else one.start < read.end)
+            access
+            for access in accesses
+            if (access.end <= read.end if access.kind == "read" else access.start < read.end)
         ]
         # Most violations need their own key only, which is much less to search.
-        own = [one for one in before if one.key == read.key]
+        own = [access for access in before if access.key == read.key]
         examples.append(_shrunk(own if one_key or find(own) else before, lambda some: bool(find(some))))
     return min(examples, key=len, default=[])
 
 
 def _shrunk(accesses: Sequence[Access], breaks: Breaks, *, reads_only: bool = False) -> list[Access]:
-    """Remove accesses while the rest still breaks the model. A write takes its reads with it."""
-    kept, size = sorted(accesses, key=lambda one: one.start), len(accesses)
+    """Shrink a counter-example by removing accesses while the rest still violates the model.
+
+    Removing a write also removes the reads that returned its value.
+    """
+    kept, size = sorted(accesses, key=lambda access: access.start), len(accesses)
     while True:
         size, count, first = max(1, size // 2), len(kept), 0
         while first < len(kept):
-            gone = {one for one in kept[first : first + size] if one.kind == "read" or not reads_only}
-            lost = {(one.key, one.value) for one in gone if one.kind != "read"}
+            gone = {
+                access for access in kept[first : first + size] if access.kind == "read" or not reads_only
+            }
+            lost = {(access.key, access.value) for access in gone if access.kind != "read"}
             rest = [
-                one
-                for one in kept
-                if one not in gone and not any((one.key, value) in lost for value in _needed_values(one))
+                access
+                for access in kept
+                if access not in gone
+                and not any((access.key, value) in lost for value in _needed_values(access))
             ]
             if gone and breaks(rest):
                 kept = rest
@@ -222,11 +248,15 @@ def _linearizability_example(accesses: Sequence[Access]) -> list[Access]:
         return invented[:1]
 
     def until(end: float) -> list[Access]:
-        begun = [one for one in accesses if one.start < end and (one.end <= end or one.kind != "read")]
-        return [one if one.end <= end else replace(one, end=inf) for one in begun]
+        begun = [
+            access
+            for access in accesses
+            if access.start < end and (access.end <= end or access.kind != "read")
+        ]
+        return [access if access.end <= end else replace(access, end=inf) for access in begun]
 
     # Any write may explain a read of a repeated value. So all writes stay, up to the first failure.
-    ends = sorted(one.end for one in accesses)
+    ends = sorted(access.end for access in accesses)
     low, high = 0, len(ends) - 1
     while low < high:
         middle = (low + high) // 2
@@ -236,38 +266,40 @@ def _linearizability_example(accesses: Sequence[Access]) -> list[Access]:
 
 def story(example: Sequence[Access], *, is_timed: bool = True) -> list[str]:
     """Format accesses as lines in the style of a scenario. Times count from the first access."""
-    began = min(one.start for one in example)
+    began = min(access.start for access in example)
     lines = []
-    for one in example:
-        digits, key, value = 1 if is_timed else 0, text(one.key), text(one.value or b"")
-        seen = " | ".join(map(text, one.seen)) or "nil"
-        answer = "OK" if one.end < inf else "unknown"
+    for access in example:
+        digits, key, value = 1 if is_timed else 0, text(access.key), text(access.value or b"")
+        seen = " | ".join(map(text, access.seen)) or "nil"
+        answer = "OK" if access.end < inf else "unknown"
         words = {
             "read": f"GET {key}: {seen}",
-            "write": f"SET {key} {value}: {answer}" if one.value is not None else f"DEL {key}: {answer}",
+            "write": f"SET {key} {value}: {answer}" if access.value is not None else f"DEL {key}: {answer}",
             "cas": f"CAS {key} {seen} {value}: {answer}",
             "append": f"APPEND {key} {value}: {answer}",
-        }[one.kind]
-        end = f"{one.end - began:.{digits}f}" if one.end < inf else "?"
-        who = f"{one.client}@{one.node}" if one.node else one.client
-        lines.append(f"{one.start - began:8.{digits}f} to {end:<8} {who}> {words}")
+        }[access.kind]
+        end = f"{access.end - began:.{digits}f}" if access.end < inf else "?"
+        who = f"{access.client}@{access.node}" if access.node else access.client
+        lines.append(f"{access.start - began:8.{digits}f} to {end:<8} {who}> {words}")
     return lines
 
 
 def excerpt(run: History, example: Sequence[Access]) -> History:
     """The run file of a counter-example: its operations, with their messages, versions and faults."""
-    numbers, keys = {one.number for one in example}, {one.key for one in example}
+    numbers, keys = {access.number for access in example}, {one.key for one in example}
     names = set(map(text, keys))
-    start = min(one.start for one in example)
-    end = max(one.end if one.end < inf else one.start for one in example) + _EXCERPT_MARGIN_MS
-    holdings = [one for one in run.holdings if one.key in keys and one.at_ms <= end]
-    before = {(one.node, one.key): one for one in holdings if one.at_ms < start}
+    start = min(access.start for access in example)
+    end = max(access.end if access.end < inf else access.start for access in example) + _EXCERPT_MARGIN_MS
+    holdings = [holding for holding in run.holdings if holding.key in keys and holding.at_ms <= end]
+    before = {(holding.node, holding.key): holding for holding in holdings if holding.at_ms < start}
     return History(
         setup=run.setup,
-        operations=[one for one in run.operations if one.number in numbers],
-        faults=[one for one in run.faults if one.start_ms <= end and one.until_ms >= start],
+        operations=[operation for operation in run.operations if operation.number in numbers],
+        faults=[fault for fault in run.faults if fault.start_ms <= end and fault.until_ms >= start],
         messages=[
-            one for one in run.messages if start <= one.sent_ms <= end and names.intersection(one.keys)
+            message
+            for message in run.messages
+            if start <= message.sent_ms <= end and names.intersection(message.keys)
         ],
-        holdings=[*before.values(), *(one for one in holdings if one.at_ms >= start)],
+        holdings=[*before.values(), *(holding for holding in holdings if holding.at_ms >= start)],
     )
