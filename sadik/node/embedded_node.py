@@ -80,8 +80,8 @@ class EmbeddedNode(Node):
     def list_members(self) -> list[Member]:
         """Return all nodes that this node knows of, by name."""
         return [
-            Member(one["node"], one["peer"], one["zone"], one["state"], one["in_layout"])
-            for one in self.members.members()
+            Member(member["node"], member["peer"], member["zone"], member["state"], member["in_layout"])
+            for member in self.members.members()
         ]
 
     async def add_nodes(self, *names: str | Iterable[str], timeout_ms: int = TIMEOUT_MS) -> None:
@@ -97,9 +97,9 @@ class EmbeddedNode(Node):
     async def remove_nodes(
         self, *names: str | Iterable[str], force: bool = False, timeout_ms: int = TIMEOUT_MS
     ) -> None:
-        """Take live or dead nodes out of the layout, and wait until the other nodes have their data.
+        """Remove live or dead nodes from the layout, and wait until the other nodes have their data.
 
-        A live node keeps coordinating requests, and leaves the cluster for good when it stops. A
+        A live node keeps coordinating requests, and leaves the cluster permanently when it stops. A
         rebalancing that a dead node blocks is abandoned first.
 
         Args:
@@ -145,7 +145,7 @@ class EmbeddedNode(Node):
     async def set_properties(
         self, *, bucket: bytes = DEFAULT_BUCKET, timeout_ms: int = TIMEOUT_MS, **changes: object
     ) -> dict[str, Any]:
-        """Change some properties of a bucket at all live nodes, and return all. A new N waits for the copies.
+        """Change bucket properties on all live nodes, and return all properties. A new N awaits rebalancing.
 
         Raises:
             InvalidRequest: A property is unknown or out of range.
@@ -168,7 +168,7 @@ class EmbeddedNode(Node):
             await change()
         else:
             await self._node_changes.retry(change, timeout_ms)
-        if any(one.bucket == bucket for one in self.members.state.layout.resized):
+        if any(resize.bucket == bucket for resize in self.members.state.layout.resized):
             await self._node_changes.wait_for_rebalancing(timeout_ms)
         await self.members.gossip_with_all()
         if "n" in changes and self.buckets.properties(bucket).n != n:
@@ -184,7 +184,7 @@ class EmbeddedNode(Node):
     # Start and stop.
 
     async def stop(self) -> None:
-        """Finish the requests in flight, tell the other nodes, and close. Further calls only wait."""
+        """Finish the requests in flight, notify the other nodes, and close. Further calls only wait."""
         self._stopping = self._stopping or asyncio.get_running_loop().create_task(self._stop())
         await asyncio.shield(self._stopping)
 
@@ -270,10 +270,10 @@ async def wait_until_serving(node: EmbeddedNode, others: Iterable[str], timeout_
 
 def _names_in(given: Iterable[object]) -> Iterator[NodeId]:
     """Flatten arguments that are names, nodes, or lists of them."""
-    for one in given:
-        if isinstance(name := getattr(one, "id", one), str):
+    for argument in given:
+        if isinstance(name := getattr(argument, "id", argument), str):
             yield NodeId(name)
-        elif isinstance(one, Iterable) and not isinstance(one, bytes):
-            yield from _names_in(one)
+        elif isinstance(argument, Iterable) and not isinstance(argument, bytes):
+            yield from _names_in(argument)
         else:
-            raise InvalidRequest(f"the name of a node is text, not {type(one).__name__}")
+            raise InvalidRequest(f"the name of a node is text, not {type(argument).__name__}")

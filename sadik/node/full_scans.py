@@ -1,6 +1,7 @@
-"""The node's repeated pass over all its records, which garbage collection and the Merkle trees share.
+"""The node's repeated full scan of all its records, shared by garbage collection and the Merkle trees.
 
-After a start, one pass restores the expiry times and builds the trees, so the data is read once.
+After a start, a single scan restores the expiry times and builds the trees, so the data is read only once.
+The jobs in ``maintenance.py`` drive the scan.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ class FullScans:
         self._scan: FullScan | None = None
 
     def step(self) -> bool:
-        """Read the next page; False at the end of a scan. After a ``StorageError`` its garbage stays."""
+        """Process the next page; False at the end of a scan. After a ``StorageError`` its garbage stays."""
         store, collector = self._store, self._collector
         trees = None if store.trees is None or store.trees.is_complete else store.trees
-        # A write subtracts a flushed record from the trees, so the scan must not skip one that is readable.
+        # First subtract flushed buckets from the trees. A write subtracts a flushed record that it can still
+        # read, so the scan must not skip such a record.
         if trees is not None and trees.subtract_step(store.engine, store.cold_reads):
             return True
-        # The first scan always ends, because expiry waits for it. A later one makes way for the trees.
-        makes_way = trees is not None and trees.scan is None and not collector.is_first_scan
-        if self._scan is None or makes_way or not collector.is_scanning:
+        # The first scan always runs to its end, because expiry waits for it. A later scan is restarted if the
+        # trees must be rebuilt.
+        restarts_for_trees = trees is not None and trees.scan is None and not collector.is_first_scan
+        if self._scan is None or restarts_for_trees or not collector.is_scanning:
             engine = store.engine
             self._scan = engine.full_scan() if isinstance(engine, LogEngine) else DigestScan(engine)
             collector.begin_scan()

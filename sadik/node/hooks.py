@@ -37,7 +37,7 @@ class Feature:
         """Do periodic work. The first tick comes when the node starts."""
 
     def on_old_disk(self, *, is_backup: bool) -> None:
-        """Record that the disk may lack acknowledged writes. The node syncs afterwards."""
+        """Record that the disk may lack acknowledged writes, as after a restore. The node then syncs."""
 
     def work_in_progress(self) -> list[WorkProgress]:
         """Return the long-running work that operators should see."""

@@ -1,5 +1,10 @@
 """The Dynamo node: it builds the core's services, passes events between them, and starts and stops them.
 
+``open`` builds the services in dependency order: storage, membership, the request path, repair, rebalancing
+and tombstone purging. ``listen`` and ``start`` then run them until ``close``. Three events drive them: the
+timer (``_tick``), a change of the layout or the live nodes (``_on_view``), and a change of a bucket
+(``_on_bucket``).
+
 The clock, files and the network come from ``environment.py``. Features attach through ``hooks.py``.
 
 Over 600 lines, as this is the one place that shows how all services are wired.
@@ -85,11 +90,11 @@ from sadik.storage.engine import Entry
 from sadik.storage.service import SyncService
 
 READ_BYTES_MAX = 16 * 1024 * 1024
-"""Stored bytes that one batch may read; operations beyond them wait until its replies are sent."""
+"""The stored bytes that one batch may read. Operations beyond that wait until its replies are sent."""
 _HORIZON_ALONE = (1 << 64) - 1
-"""The horizon of a one-node cluster. No other replica exists, so any clock entry may be forgotten."""
+"""The horizon of a single-node cluster. No other replica exists, so any clock entry may be pruned."""
 _REFILL = "refill"
-"""The name of the stored value that keeps ``Exchanges.is_empty`` over a restart."""
+"""The name of the stored value that preserves ``Exchanges.is_empty`` across a restart."""
 
 
 class Node:
@@ -103,7 +108,7 @@ class Node:
         config: NodeConfig,
         environment: Environment,
         directory: DataDirectory,
-        kept: Mapping[str, bytes],
+        seed_state: Mapping[str, bytes],
     ) -> None:
         self.config, self.environment = config, environment
         self.policies = environment.policies.with_installed(config)
@@ -113,13 +118,13 @@ class Node:
         self.instruments = CoordinatorInstruments(environment.registry)
         self.admission = AdmissionController(self.clock, self.instruments.operations)
         self.load = LoadMonitor(self.clock, environment.usage, environment.registry)
-        self._directory, self._worker, self._joins = directory, environment.worker, bool(kept)
+        self._directory, self._worker, self._joins = directory, environment.worker, bool(seed_state)
         self._features: list[Feature] = []
         self._retentions: list[Retention] = []
         self._workers: list[BackgroundWorker] = []
         self._ticker: asyncio.TimerHandle | None = None
         self._build_storage()
-        self._build_membership(kept)
+        self._build_membership(seed_state)
         self._build_request_path()
         self._build_repair()
         self._build_rebalancing()
@@ -128,10 +133,10 @@ class Node:
     @classmethod
     def open(cls, config: NodeConfig, environment: Environment, joined: Joined = (None, {})) -> Self:
         """Build a node from the result of ``join_cluster``. Raises like ``open_directory``."""
-        identity, kept = joined
+        identity, seed_state = joined
         directory = open_directory(config, environment, identity, cls.FEATURES)
         try:
-            node = cls(config, environment, directory, kept)
+            node = cls(config, environment, directory, seed_state)
             node._subscribe()
             node._check_disk()
         except BaseException:
@@ -162,7 +167,7 @@ class Node:
             clock=clock,
             hybrid=self.hybrid,
             entropy=self.entropy,
-            # A client that reads must not be cut off for the replies of one batch.
+            # The replies of one batch must not exceed a client's output limit, which would disconnect it.
             read_bytes_max=max(
                 min(READ_BYTES_MAX, config.resp.output_bytes_max // 2), limits.value_bytes_max
             ),
@@ -189,7 +194,7 @@ class Node:
         )
         self.cluster_state = ClusterState(engine, self.sync, clock)
 
-    def _build_membership(self, kept: Mapping[str, bytes]) -> None:
+    def _build_membership(self, seed_state: Mapping[str, bytes]) -> None:
         config, identity = self.config, self.identity
         self.transport = self.environment.links(config, identity.for_handshake(self.store.actor))
         if self.policies.failure_detector is not None:
@@ -203,7 +208,7 @@ class Node:
             clock=self.clock,
             entropy=self.entropy,
             stored=self.cluster_state.stored,
-            told=kept,
+            told=seed_state,
             store=self.cluster_state.store,
             compute=self._worker.compute,
             shared=[self.buckets],
@@ -370,7 +375,7 @@ class Node:
             oldest_view=self.batches.oldest_view,
             sync_layout=self.cluster_state.sync_layout,
             live_bytes=lambda: self.engine.statistics().live_bytes,
-            # The only replica of a key purges a tombstone at once, so a late hint would bring the value back.
+            # The only replica of a key purges a tombstone at once, so a late hint would resurrect the value.
             has_late_writes=lambda: bool(
                 self.config.process and members.view.has_one_node and self.hints.waiting
             ),
@@ -435,9 +440,9 @@ class Node:
         self.barrier.serve_probes()
 
     def _check_disk(self) -> None:
-        """Take up the stored layout, and record whether the disk may lack acknowledged writes."""
+        """Adopt the stored layout, and record whether the disk may lack acknowledged writes."""
         view, is_backup = self.members.view, self._directory.is_from_backup()
-        # If the layout that the seed has told has this node, its disk was lost.
+        # If a joining node is already in the layout that its seed has sent, it has lost its disk.
         is_lost = self._joins and view.me >= 0
         self.exchange.is_empty = is_lost or self.cluster_state.stored.get(_REFILL) == b"1"
         self._on_view(view)
@@ -450,7 +455,7 @@ class Node:
         if self.config.storage.accept_old_copy:
             self.members.proofs.accepts_old_copy = True
             self.exchange.is_empty = view.me >= 0 and not view.has_one_node
-        # The next start has no other evidence of the old disk.
+        # Sync before removing the mark, because the next start has no other evidence of the old disk.
         self.sync.sync_now()
         if is_backup:
             self._directory.remove_backup_mark()
@@ -474,7 +479,7 @@ class Node:
 
     def _level_needed(self) -> int:
         """Return the feature level that a node needs to read the properties of all buckets."""
-        return levels.HOMES if any(kind.home for kind in self.buckets.kinds()) else levels.OLDEST
+        return levels.HOMES if any(properties.home for properties in self.buckets.kinds()) else levels.OLDEST
 
     def _collect_exact(self, entries: Sequence[Entry], now_ms: int) -> int:
         return self.batches.protocol.collect(entries, now_ms)
@@ -496,7 +501,7 @@ class Node:
         """Begin syncs, membership and background work on the running event loop, and accept requests.
 
         Args:
-            peer, resp, http: Where this node is reached, as other nodes and clients are told.
+            peer, resp, http: The addresses of this node that are advertised to other nodes and to clients.
         """
         self.sync.start()
         self.hint_sync.start()
@@ -516,7 +521,7 @@ class Node:
         self.members.set_addresses(peer=peer, resp=resp, http=http)
         self.members.start()
         if self._joins:
-            # The layout that the seed has told is in memory only.
+            # The layout that the seed has sent is not durable yet.
             self.sync.sync_soon()
             if self.exchange.is_empty:
                 self.proofs.note_loss()
@@ -530,7 +535,7 @@ class Node:
         """Stop the jobs, close the links, make everything durable, close the engines.
 
         Raises:
-            StorageFailed: A sync failed, the last one or one before; everything is closed all the same.
+            StorageFailed: The final fsync or an earlier one has failed. Everything is closed regardless.
         """
         self.readiness.is_open = False
         if self._ticker is not None:
@@ -540,12 +545,12 @@ class Node:
         self.batches.quorums.stop()
         for feature in self._features:
             feature.stop()
-        # Last in, first out; if one step fails, the others take place all the same.
+        # The steps run in reverse order. If one fails, the others still run.
         async with contextlib.AsyncExitStack() as end:
             end.callback(self._directory.close)
             end.callback(self._worker.close)
             end.callback(self.store.cold_reads.stop)
-            # Closing blocks the loop for a last sync and a snapshot: callbacks that are due run before it.
+            # Closing blocks the loop for a last fsync and a snapshot, so let due callbacks run first.
             end.push_async_callback(asyncio.sleep, 0)
             for stop in (
                 self.sync.stop,
@@ -594,7 +599,7 @@ class Node:
         self.takeover.on_view(view)
         self.peers.compress_for({node for node, site in zip(view.nodes, view.sites, strict=True) if site})
         self.readiness.was_ready()
-        # A node that is alone has nobody to compare with, so its writes need not pay for trees.
+        # A single node has no replica to compare with, so its writes need not update Merkle trees.
         if view.holds_alone and self.store.trees is not None:
             self.store.trees = None
         elif not view.holds_alone and self.store.trees is None:
@@ -610,7 +615,7 @@ class Node:
 
     def _on_bucket(self, name: bytes) -> None:
         if self.buckets.leaving and self.buckets.get(name).is_exact:
-            # A strongly consistent bucket has no floor that would hide its flushed records.
+            # A strongly consistent bucket has no flush timestamp that would hide its flushed records.
             self.trees.drop_leaving(self.engine)
         self.members.local_change()
         self.takeover.on_bucket(name)
@@ -618,7 +623,7 @@ class Node:
             feature.on_bucket(name)
 
     def _on_switch(self, before: Bucket, bucket: Bucket) -> None:
-        """A conversion has given the keys of a bucket other digests."""
+        """Reset the state that depends on digests, after a conversion has rehashed a bucket's keys."""
         self.store.observer.clear()
         self.collector.walk_again()
         self.proofs.suspend()
@@ -630,25 +635,27 @@ class Node:
             and not (is_empty and before.stops_writes)
             and self.members.view.me >= 0
         ):
-            # The disk is from before the conversion.
+            # This node has missed the conversion's copy, so anti-entropy must fetch the bucket's data.
             self.exchange.note_gap(bucket.name)
 
     def update_horizon(self) -> None:
+        """Recompute the horizon: the timestamp below which this node may purge tombstones by their age."""
         self.proofs.check()
         view = self.members.view
-        # Exchange skips nodes that hints wait for.
+        # Anti-entropy skips nodes with undelivered hints, so these hold the horizon back.
         waiting = not self.hints.waiting.isdisjoint(view.nodes)
-        # An old replica that has not removed its data yet may have a value whose delete is forgotten here.
-        is_over = self.moves.is_over()
-        up = (*view.up, is_over)
-        seen = self._horizon.look(up, self.clock.wall_ms(), self.exchange.whole_rounds, waiting=waiting)
-        is_alone, proofs = view.holds_alone and is_over, self.members.proofs
+        # So does a rebalancing. A former replica that has not dropped its data yet may still have a value
+        # whose tombstone this node would purge.
+        is_rebalanced = self.moves.is_over()
+        up = (*view.up, is_rebalanced)
+        horizon = self._horizon.look(up, self.clock.wall_ms(), self.exchange.whole_rounds, waiting=waiting)
+        is_alone, proofs = view.holds_alone and is_rebalanced, self.members.proofs
         proofs.note_alone(is_alone, self.store.bound.written)
         proofs.raise_horizon(self._horizon.rounded_up)
-        self.store.horizon = _HORIZON_ALONE if is_alone else seen
+        self.store.horizon = _HORIZON_ALONE if is_alone else horizon
 
     def _retire(self, space: int, n: int | str) -> None:
-        """Retire the former space of a flushed bucket with ``n`` copies."""
+        """Retire the former space of a flushed bucket with ``n`` replicas."""
         if self.store.trees is None:
             self.engine.retire(space)
         else:

@@ -1,8 +1,11 @@
-"""Admission control: the share of a node's time that background work gets (Dynamo 6.5).
+"""Admission control: throttles background work in favour of client requests (Dynamo 6.5).
 
-Each step of background work is followed by a rest. The event loop's lag at the end of the rest equals the
-wait of a request that arrives then. The greater the lag, the longer the rests. Lag without any request does
-not count, so an idle node gives nearly all of its time to background work.
+Each step of background work is followed by a sleep, called a *rest*. The event loop's lag at the end of a
+rest equals the delay that a request arriving then would see. The greater the lag, the longer the rests. Lag
+without any request does not count, so an idle node gives nearly all of its time to background work.
+
+A node has one ``AdmissionController``, which turns the lag into a *share* of the time. Each kind of
+background work has a ``Pace``, which applies that share within its own bounds.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from sadik.env.clock import Clock
 _HALF_SHARE_LAG_NS: Final = 200_000
 """The mean lag of the event loop at which background work gets half of the time."""
 _LAG_MAX_NS: Final = 39 * _HALF_SHARE_LAG_NS
-"""The cap on one sample of lag. So a stall is soon forgotten, and the share is a fortieth at least."""
+"""The cap on one sample of lag. With it, a stall fades quickly, and the share is at least a fortieth."""
 _RATE_NS: Final = 250_000_000
 """The interval over which requests are counted."""
 _REQUEST_NS: Final = 5_000_000
@@ -25,9 +28,9 @@ _REQUEST_NS: Final = 5_000_000
 _SAMPLE_WEIGHT: Final = 1 / 16
 """The weight of the newest sample in the moving average of the lag."""
 _CREDIT_NS: Final = 100_000_000
-"""A wait for a disk or another node counts as a rest, up to this length."""
+"""Time spent waiting for a disk or another node counts as a rest, up to this length."""
 _TIMER_NS: Final = 1_000_000
-"""Resolution of the event loop's timers; shorter rests add up to one of this length."""
+"""The resolution of the event loop's timers. Shorter rests accumulate until they reach it."""
 _REPLY_S_MAX: Final = 30.0
 _POLL_NS: Final = 1_000_000_000
 """The interval at which a long rest checks whether the rate limit has changed."""
@@ -54,7 +57,7 @@ class AdmissionController:
         self._counted_ns = 0
 
     def idle_share(self) -> float:
-        """Estimate the share of time that requests leave. A node that has just started counts as busy."""
+        """Estimate the share of time that requests leave free. A newly started node counts as busy."""
         now_ns = self.clock.monotonic_ns()
         self._counted_ns = self._counted_ns or now_ns
         if (elapsed_ns := now_ns - self._counted_ns) >= _RATE_NS:
@@ -78,15 +81,16 @@ class AdmissionController:
 
 
 class Pace:
-    """Throttles one or several background tasks, by rests between their steps.
+    """Throttles one or several background tasks, by making them sleep between their steps.
 
     Args:
-        share_min, share_max: Bounds of the share, for work that must keep up with clients, and for work that
-            nobody waits for.
-        busy_share_max: The bound under many requests. The lag misses other processes that wait for the core.
-        bytes_per_second_max: As ``limit`` takes it.
+        share_min: The lower bound of the share, for work that must keep up with clients.
+        share_max: The upper bound of the share, for work that nothing waits for.
+        busy_share_max: The upper bound under many requests. The lag alone does not show other processes that
+            are waiting for the same core.
+        bytes_per_second_max: The initial rate limit (``limit``).
     Attributes:
-        bytes_per_second_max: The limit in force; 0: none.
+        bytes_per_second_max: The current rate limit; 0 for none.
     """
 
     def __init__(
@@ -125,7 +129,7 @@ class Pace:
         self._due_ns = max(self._due_ns, rested_ns) + int(took_ns)
 
     async def rest_before_reply(self) -> None:
-        """Rest for the work so far. A long rest goes on after the next step, so that no caller times out."""
+        """Rest for the work so far, but not so long that the caller times out. The remainder is deferred."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_REPLY_S_MAX):
                 await self.rest()
@@ -133,10 +137,10 @@ class Pace:
     async def rest(self, worked_ns: int = 0, bytes_moved: int = 0) -> None:
         """Record some work, and sleep until the next step may begin."""
         self.count(worked_ns, bytes_moved)
-        left_ns = max(0, self._due_ns - self._controller.clock.monotonic_ns())
+        remaining_ns = max(0, self._due_ns - self._controller.clock.monotonic_ns())
         limit = self.bytes_per_second_max
-        while left_ns > _POLL_NS and limit == self.bytes_per_second_max:
+        while remaining_ns > _POLL_NS and limit == self.bytes_per_second_max:
             await asyncio.sleep(_POLL_NS / 1e9)
-            left_ns -= _POLL_NS
+            remaining_ns -= _POLL_NS
         # A remainder below the timers' resolution is carried over to the next rest.
-        await self._controller.sleep(min(left_ns, _POLL_NS) // _TIMER_NS * _TIMER_NS)
+        await self._controller.sleep(min(remaining_ns, _POLL_NS) // _TIMER_NS * _TIMER_NS)

@@ -1,7 +1,11 @@
-"""The facts of a bucket in memory, in the system table, and in gossip.
+"""A bucket's metadata in its three forms: in memory, in the system table, and in gossip.
 
-Earlier versions refuse properties that they do not know, and pass over other fields that they do not know.
-So a fact that an earlier version can do without stands beside the properties.
+``Bucket`` is the form that the request path uses. ``registry.py`` persists it as a ``StoredBucket``, and
+gossips it as a ``GossipedBucket``. A *conversion* changes a bucket's key placement or consistency mode
+(``features/conversions``), and its state is part of this metadata.
+
+Compatibility: older Sadik versions reject unknown properties, but ignore other unknown fields. So new
+metadata that an older version can do without is stored beside the properties, and not among them.
 
 This module is compiled (``facts.pxd``).
 """
@@ -23,7 +27,7 @@ from sadik.node.buckets.properties import DEFAULTS, BucketProperties, check_prop
 ELEMENTS: Final = 1 << 31
 """The bit that marks the space of a bucket's elements, which are stored apart from its keys."""
 SPARE_PREFIX: Final = b"sadik.spare."
-"""The name prefix of the buckets that hold another bucket's keys because of a conversion."""
+"""The name prefix of spare buckets, in which older versions keep a bucket's keys during its conversion."""
 _COMPARED_FIELDS: Final = 7
 """The fields of a ``Conversion`` that version 0.4 knows. The later ones are the same in all phases."""
 
@@ -35,23 +39,24 @@ class ConversionPhase(IntEnum):
     """The progress of a conversion (``features/conversions/driver.py``)."""
 
     COPYING = 0
-    """The keys are copied while clients read and write. In all later phases clients wait."""
+    """The keys are copied while clients read and write. In later phases clients wait, until it is over."""
     PAUSED = 1
-    """The last changes are copied. Each member may still call the conversion off."""
+    """The last changes are copied. Any member may still cancel the conversion."""
     PREPARED = 2
-    """Only the driver may call the conversion off."""
+    """The copy is on all disks. Only the driver may cancel the conversion."""
     FILLING = 3
-    """A bucket without keys gets its properties, or a bucket is removed. Nobody may call that off."""
+    """A bucket without keys gets its new properties, or a bucket is removed. This cannot be cancelled."""
     SWITCHED = 4
     OVER = 5
 
 
 class Uncopied(NamedTuple):
-    """Consecutive conversions of an empty bucket without some members, whose records are still valid.
+    """Consecutive conversions of an empty bucket that some members missed, whose records are still valid.
 
     Attributes:
         first, last: The generations before and after these conversions.
-        floor: The latest flush before any of them, which a strongly consistent bucket does not remember.
+        floor: The latest flush timestamp before any of them. A strongly consistent bucket does not keep one,
+            so it is recorded here.
         absent: The members that missed any of them.
     """
 
@@ -60,30 +65,34 @@ class Uncopied(NamedTuple):
     floor: _Number = 0
     absent: tuple[NodeId, ...] = ()
 
-    def extended(self, generation: int, floor: int, absent: tuple[NodeId, ...]) -> Uncopied:
-        """Add a conversion from ``generation``. A copy or a removal since the last one starts a new run."""
-        run = self if self.last == generation else Uncopied(generation)
+    def extended(self, generation: int, flushed_at: int, absent: tuple[NodeId, ...]) -> Uncopied:
+        """Add a conversion from ``generation``. After a copy or a removal, the sequence starts afresh."""
+        series = self if self.last == generation else Uncopied(generation)
         return Uncopied(
-            run.first, generation + 1, max(run.floor, floor), tuple(sorted({*run.absent, *absent}))
+            series.first,
+            generation + 1,
+            max(series.floor, flushed_at),
+            tuple(sorted({*series.absent, *absent})),
         )
 
 
 class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_defaults=True):
-    """The latest change of a bucket's placement or kind. Of two records the greater one wins.
+    """The state of a bucket's latest conversion. Gossip merges two of these by keeping the greater one.
 
     Attributes:
-        stamp: Tells one conversion from another.
+        stamp: The timestamp that identifies the conversion.
         takeovers: How often the driver has been replaced.
-        driver: The node that does the work.
-        has_spare: An earlier version has copied the keys into a spare bucket. It empties the bucket itself
-            in the phase FILLING.
-        target: The properties afterwards, as JSON. Empty if the bucket is removed.
-        generation: That of the staged copy; 0 if there is none.
+        driver: The node that coordinates the conversion.
+        has_spare: An older Sadik version has copied the keys into a spare bucket. That version empties the
+            original bucket in the phase FILLING.
+        target: The new properties, as JSON. Empty if the bucket is being removed.
+        generation: The generation of the staged copy; 0 if there is none.
         absent: The members that take no part. That is possible only if no keys are copied.
-        next_generation: The bucket gets it if members are absent, so that replicas refuse their old digests.
-        uncopied: Each conversion inherits this, because a member may miss several.
-        named: The properties that the change names. The others keep the values that they have at the switch.
-            Empty if an earlier version has begun the conversion, which then replaces all properties.
+        next_generation: The generation that the bucket gets if members are absent, so that replicas reject
+            the old digests of those members.
+        uncopied: Inherited by each conversion, because a member may miss several.
+        named: The properties that the change sets. The others keep the values that they have at the switch.
+            Empty if an older version began the conversion, which then replaces all properties.
     """
 
     stamp: _Number
@@ -109,7 +118,7 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
     @property
     def stops_reads(self) -> bool:
-        """Whether nodes may differ on the digests of the keys."""
+        """Whether reads must wait, because nodes may disagree on the digests of the keys."""
         return self.stops_writes and (bool(self.generation) or self.phase == ConversionPhase.FILLING)
 
     @property
@@ -130,13 +139,13 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True, order=True, omit_
 
 
 class StagedCopy(NamedTuple):
-    """This node's copy of a bucket under the digests of the next generation.
+    """This node's copy of a bucket under the digests of the next generation, built during a conversion.
 
     Attributes:
-        space: The engine's space for the copy. Once the copy has ended, no lost flush can have given the
-            bucket this space or a lower one.
-        stamp: That of its conversion; 0 once the copy has ended.
-        is_prepared: The copy is whole, and on disk.
+        space: The engine's space for the copy. It stays recorded after the copy has ended, because no lost
+            flush (``lost_flushes.py``) can then have given the bucket this space or a lower one.
+        stamp: The timestamp of its conversion; 0 once the copy has ended.
+        is_prepared: The copy is complete, and on disk.
     """
 
     space: int
@@ -148,31 +157,35 @@ NO_COPY: Final = StagedCopy(0)
 
 
 class Bucket:
-    """One bucket as the data path uses it.
+    """A bucket's metadata in memory, as the request path uses it.
 
     Attributes:
-        prefix: ``length | bucket``, the first part of every name in it.
-        floor: Values with a stamp <= this are hidden.
+        prefix: ``length | bucket``, the first part of the name of every record in it.
+        floor: The flush timestamp. Values with a timestamp at or below it are hidden.
         space: The engine's space for the keys since the last flush. Elements are in ``space | ELEMENTS``.
-        stamp: The timestamp of the last change of any property, 0 for the defaults.
+        stored: The bucket has an entry in the system table.
+        stamp: The timestamp of the last change of any property; 0 for the defaults.
         timestamps: The timestamps of the individual properties (``merging.py``).
-        resized: Mark of the layout that last changed N, 0 where none did.
-        newest: An upper bound of the stamps that this run of the node has written to it.
-        rule: How its keys are placed (``KeyPlacement.rule``).
-        hasher: The hash of the cluster; None for BLAKE3.
-        is_exact: It has the property ``consistent``. Its space never changes then, and its floor is 0.
-        life: How often it has stopped being exact. Within one life, exact properties win over plain ones.
+        resized: ``Layout.mark`` of the layout that last changed N; 0 if none has.
+        newest: An upper bound of the timestamps that this node has written to it since its start.
+        rule: The encoded placement of its keys (``KeyPlacement.rule``).
+        hasher: The cluster's hash function; None for BLAKE3.
+        is_exact: It is strongly consistent (the property ``consistent``). Its space then never changes, and
+            its flush timestamp is 0.
+        life: How often it has stopped being strongly consistent. Among metadata with equal ``life``, the
+            strongly consistent side wins a merge.
         is_removed: It was removed, and no client has written to it since.
-        conversion: The latest one, which may be over.
+        conversion: Its latest conversion, which may be over.
         generation: The number of conversions that have copied its keys. Each generation has other digests.
-        is_sealed: A conversion has taken its last changes, so even forwarded commands wait.
-        is_held: This node has paused the writes of its clients for a moment.
+        is_sealed: A conversion has copied its last changes, so even forwarded commands wait.
+        is_held: This node has briefly paused the writes of its clients.
         is_braked: It is a cache, and this node evicts more slowly than clients write.
-        is_paused: The writes of clients wait, because it is held, braked, or at the end of a conversion.
-        is_undecided: A transaction on keys of several partitions gives it ``updates=one``.
-        n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup.
-            ``ttl_ms`` is -1 for none.
-        hits, misses: The keys that reads at this node have found, and have not found.
+        is_paused: Client writes wait, because of ``is_held``, ``is_braked``, or the end of a conversion.
+        is_undecided: No property fixes its coordinators yet, so a transaction on keys of several partitions
+            gives it ``updates=one``.
+        n, lww, ttl_ms, evicts: Copies of properties, which compiled modules read without a lookup. ``ttl_ms``
+            is -1 for none.
+        hits, misses: The numbers of keys that reads at this node have found, and have not found.
     """
 
     def __init__(
@@ -235,12 +248,12 @@ class Bucket:
         return self.conversion is not None and self.conversion.stops_writes
 
     def has_staged(self, stamp: int) -> bool:
-        """Whether this node takes part in the copy of the conversion with this stamp."""
+        """Return True if this node holds a staged copy for the conversion with this timestamp."""
         return self.staged.stamp == stamp
 
     @property
     def is_converted(self) -> bool:
-        """Whether a conversion of this bucket is under way."""
+        """Whether a conversion of this bucket is in progress."""
         return self.conversion is not None and self.conversion.phase != ConversionPhase.OVER
 
     def has(self, space: int) -> bool:
@@ -249,11 +262,12 @@ class Bucket:
 
 
 class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A bucket in the system table.
+    """A bucket's metadata in the system table.
 
     Attributes:
-        space: Once a copy was staged, also the generation and that copy. Earlier versions refuse this form,
-            because they would not find the keys, or would take the copy for a lost flush.
+        space: The space, or once a copy was staged, (space, generation, copy). Older versions reject the
+            latter form, as they must: they would not find the keys, or would take the copy for a lost flush.
+        truncate_before: The flush timestamp.
     """
 
     space: int | tuple[int, int, StagedCopy]
@@ -269,7 +283,7 @@ class StoredBucket(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
-    """The facts of a bucket that all versions compare by digest. Every change alters one of them.
+    """The metadata that all Sadik versions include in the gossip digest. Every change alters some field.
 
     Attributes:
         properties: None for the defaults, which most buckets have.
@@ -283,7 +297,7 @@ class ComparedFacts(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
-    """A bucket in gossip. New fields come last and have defaults."""
+    """A bucket's metadata in gossip. New fields must come last, and have defaults."""
 
     updates: Updates = None
     life: _Number = 0
@@ -294,7 +308,7 @@ class GossipedBucket(ComparedFacts, frozen=True, array_like=True):
 
 
 def split_updates(properties: BucketProperties) -> tuple[BucketProperties, Updates]:
-    """Split off a value of ``updates`` that earlier versions refuse; returns the rest, and the value."""
+    """Split off a value of ``updates`` that older versions reject. Returns the rest, and that value."""
     if properties.updates == "one" or properties.updates == "spread":
         return msgspec.structs.replace(properties, updates=msgspec.UNSET), properties.updates
     return properties, None
@@ -308,29 +322,44 @@ def with_updates(properties: BucketProperties | None, updates: Updates) -> Bucke
 
 def gossiped_facts(bucket: Bucket) -> GossipedBucket:
     properties, updates = split_updates(bucket.properties)
-    own = None if properties == DEFAULTS else properties
-    later = updates, bucket.life, bucket.is_removed, bucket.conversion, bucket.generation, bucket.timestamps
-    return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, own, bucket.resized, *later)
+    non_default = None if properties == DEFAULTS else properties
+    newer_fields = (
+        updates,
+        bucket.life,
+        bucket.is_removed,
+        bucket.conversion,
+        bucket.generation,
+        bucket.timestamps,
+    )
+    return GossipedBucket(bucket.name, bucket.floor, bucket.stamp, non_default, bucket.resized, *newer_fields)
 
 
 def compared_facts(bucket: Bucket) -> bytes:
-    """The facts of a bucket in the summary. A conversion that is over leaves no trace there."""
-    shared = gossiped_facts(bucket)
-    compared = ComparedFacts(shared.name, shared.floor, shared.stamp, shared.properties, shared.resized)
+    """Encode a bucket's metadata for the gossip digest. A finished conversion is left out."""
+    gossiped = gossiped_facts(bucket)
+    compared = ComparedFacts(
+        gossiped.name, gossiped.floor, gossiped.stamp, gossiped.properties, gossiped.resized
+    )
     if bucket.conversion is None or not bucket.is_converted:
         return msgspec.msgpack.encode(compared)
     return msgspec.msgpack.encode((compared, msgspec.structs.astuple(bucket.conversion)[:_COMPARED_FIELDS]))
 
 
-def rank_of(facts: GossipedBucket) -> tuple[object, ...]:
-    """The rank of a whole record. In a merge with a node of an earlier version, the greater rank wins."""
-    properties = facts.properties or DEFAULTS
-    later = facts.generation, facts.life, bool(properties.consistent), facts.resized, facts.stamp
-    return *later, msgspec.msgpack.encode(properties), facts.updates or "", not facts.is_removed
+def rank_of(gossiped: GossipedBucket) -> tuple[object, ...]:
+    """Return the rank of a bucket's whole metadata. In a merge with an older node, the greater rank wins."""
+    properties = gossiped.properties or DEFAULTS
+    precedence = (
+        gossiped.generation,
+        gossiped.life,
+        bool(properties.consistent),
+        gossiped.resized,
+        gossiped.stamp,
+    )
+    return *precedence, msgspec.msgpack.encode(properties), gossiped.updates or "", not gossiped.is_removed
 
 
 def check_shared(entry: GossipedBucket) -> None:
-    """Raise ``InvalidRequest``, or an error of decoding, for facts that no node can have made."""
+    """Raise ``InvalidRequest`` or a decoding error for gossiped metadata that no valid node can send."""
     check_properties(with_updates(entry.properties, entry.updates))
     if not 1 <= len(entry.name) <= 255:
         raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(entry.name)}")
@@ -344,16 +373,16 @@ def check_shared(entry: GossipedBucket) -> None:
 def stored_facts(bucket: Bucket) -> StoredBucket:
     properties, updates = split_updates(bucket.properties)
     space = (bucket.space, bucket.generation, bucket.staged) if bucket.staged.space else bucket.space
-    later = (
+    newer_fields = (
         updates,
         bucket.life,
         bucket.is_removed,
         bucket.conversion,
         bucket.timestamps if bucket.stamp else None,
     )
-    return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *later)
+    return StoredBucket(space, bucket.floor, properties, bucket.stamp, bucket.resized, *newer_fields)
 
 
 def spare_of(name: bytes) -> bytes:
-    """The bucket in which an earlier version keeps the keys of a bucket during its conversion."""
+    """Return the name of the spare bucket that older versions use for a bucket's conversion."""
     return SPARE_PREFIX + digest.digest(name).hex().encode()

@@ -1,8 +1,12 @@
-"""Changes and merges the properties of a bucket field by field (``members/metadata.py``).
+"""Changes and merges a bucket's properties as a map of last-write-wins registers (``members/metadata.py``).
 
-Each property is a field, with two exceptions that move data. The placement properties form one field,
-because a conversion changes them together. Its epoch is the bucket's generation and life. The epoch of N is
-the layout that has last changed it.
+``registry.py`` calls this for local changes and for gossip. Each property is one field with its own
+timestamp. Two fields need more, because changing them moves data. They have an *epoch*, which takes
+precedence over the timestamp:
+
+- The placement properties form a single field, because a conversion changes them together. Its epoch is the
+  bucket's ``generation`` and ``life``.
+- The epoch of N is the layout that last changed it.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ def named_properties(
 
 
 def normalized(properties: BucketProperties) -> BucketProperties:
-    """Leave out the optional properties that are off, because earlier versions refuse unknown ones."""
+    """Unset the optional properties that are off, because older versions reject unknown properties."""
     off = [
         name
         for name, value in asdict(properties).items()
@@ -56,15 +60,15 @@ def normalized(properties: BucketProperties) -> BucketProperties:
 
 
 def without_single_coordinator(properties: BucketProperties) -> BucketProperties:
-    """Drop ``updates=one`` or ``spread`` where the partition, or the site, decides on the coordinator."""
+    """Drop ``updates=one`` or ``spread`` if the partition or the site determines the coordinator."""
     is_decided = properties.together or (properties.w == "local" and properties.updates == "one")
     return split_updates(properties)[0] if is_decided else properties
 
 
 def without_conflicts(properties: BucketProperties) -> tuple[BucketProperties, list[str]]:
-    """Reset the properties that do not go with others. Returns the result, and their names.
+    """Reset the properties that conflict with others. Returns the result, and the names of the reset ones.
 
-    The names omit a single coordinator, which nodes also choose and drop by themselves.
+    A dropped ``updates=one`` or ``spread`` is not reported, because nodes also set and drop it by themselves.
     """
     properties = without_single_coordinator(properties)
     names = [name for name, _ in conflicts(properties)]
@@ -79,20 +83,20 @@ def overlaid(
     return _properties_of(_values_of(current) | taken)
 
 
-def merged_attributes(ours: GossipedBucket, theirs: GossipedBucket) -> dict[str, Any]:
-    """Merge another node's record of a bucket. Returns the attributes of ``Bucket`` that change."""
-    if theirs.timestamps is None:
-        return _attributes_of(theirs) if rank_of(theirs) > rank_of(ours) else {}
-    timestamp, timestamps, values = merge_versions(_version_of(ours), _version_of(theirs), _resolve)
+def merged_attributes(local: GossipedBucket, remote: GossipedBucket) -> dict[str, Any]:
+    """Merge another node's metadata of a bucket. Returns the attributes of ``Bucket`` to set, if any."""
+    if remote.timestamps is None:
+        return _attributes_of(remote) if rank_of(remote) > rank_of(local) else {}
+    timestamp, timestamps, values = merge_versions(_version_of(local), _version_of(remote), _resolve)
     attributes = {
         "stamp": timestamp,
         "timestamps": timestamps,
         "properties": _properties_of(values),
         "is_removed": values[_REMOVED],
-        "resized": max(ours.resized, theirs.resized),
-        "life": max((side.generation, side.life) for side in (ours, theirs))[1],
+        "resized": max(local.resized, remote.resized),
+        "life": max((side.generation, side.life) for side in (local, remote))[1],
     }
-    return {} if attributes == _attributes_of(ours) else attributes
+    return {} if attributes == _attributes_of(local) else attributes
 
 
 def _attributes_of(entry: GossipedBucket) -> dict[str, Any]:

@@ -1,11 +1,15 @@
-"""Buckets: their properties, their truncation stamps and their spaces.
+"""The bucket registry: each bucket's properties, flush timestamp and space, persisted and gossiped.
 
-A bucket exists from its first write on. Its facts are one small value in the engine's system table, written
-in the same log and order as its data: ``facts.py``. The truncation stamp hides everything older
-(FLUSHDB); the space is the number under which the engine counts the bucket's keys since then.
+A bucket exists from its first write on. Its metadata (``facts.py``) is one small value in the engine's system
+table, which is written to the same log as the data, and in order with it. A flush (FLUSHDB, here also called
+*truncation*) changes two numbers:
 
-Gossip shares all facts but the space. Of two truncation timestamps the greater one wins, and properties merge
-one by one (``merging.py``).
+- The *flush timestamp* (``floor``) hides every value that is not newer.
+- The *space* is the number under which the engine stores and counts the bucket's keys since the flush. The
+  old space is *retired*, so that compaction drops its records.
+
+Gossip shares all metadata except the space. The greater of two flush timestamps wins, and properties are
+merged field by field (``merging.py``).
 """
 
 from __future__ import annotations
@@ -58,33 +62,38 @@ _PREFIX = b"bucket:"
 BUCKETS_MAX = 1 << 16
 """The most buckets that clients may create. All are kept in memory."""
 
+# The properties that keep their value if a change leaves them unset.
 _STICKY: Final = ("slots", "consistent", "together")
 _WITH_SLOTS: Final = BucketProperties(slots=True)
 _DECODER: Final = msgspec.msgpack.Decoder(list[GossipedBucket])
 
 
 class BucketRegistry:
-    """All buckets of one node, kept in its engine and shared by gossip.
+    """All buckets of one node, persisted in its engine and shared by gossip.
 
     Attributes:
         by_name: The buckets that this node knows.
-        on_change: Called with a bucket's name after one of its facts changed, here or elsewhere.
-        on_resize: Called after a bucket's N changed.
-        before_switch: Called with a bucket as it is and as it will be. An error prevents the switch.
-        on_switch: Called with a bucket as it was and as it is, after its generation has changed.
-        retire: Has the engine retire the former space of a truncated bucket with some N, now or soon.
-        leaving: Such spaces that the engine has not retired yet.
-        tagged: The rules by which buckets place their keys (``KeyPlacement.rules``).
-        hasher: The hash of the cluster; None for BLAKE3.
-        paused, together, with_one: By name, the buckets that are paused, together, or have ``updates=one``.
+        on_change: Called with a bucket's name after its metadata has changed, locally or through gossip.
+        on_resize: Called after a bucket's N has changed.
+        before_switch: Called with a bucket before and after a change of generation, before that is stored. An
+            exception prevents the switch.
+        on_switch: Called with the old and the new state of a bucket, after its generation has changed.
+        retire: Retires the former space of a flushed bucket with the given N, immediately or soon.
+        leaving: The former spaces that the engine has not retired yet.
+        tagged: The encoded rules by which buckets place their keys (``KeyPlacement.rules``).
+        hasher: The cluster's hash function; None for BLAKE3.
+        paused, together, with_one: By name, the buckets that are paused, have ``together``, or have
+            ``updates=one``.
         converted: By name, the buckets with a conversion in progress.
-        unbatched: By name, the buckets that no kernel may serve: paused ones, and those with a resolver.
+        unbatched: By name, the buckets that the fast path must not serve: paused ones, and those with a
+            resolver.
         caches: By name, the buckets with ``evict``.
-        on_caches: Called after a fact of a cache has changed.
-        on_use: Takes a bucket with ``evict``, the digests of keys in use, whether some are written, and
-            whether they come from another replica.
-        resolvers: Makes one value of siblings.
-        newest: Gives a stamp that no value of earlier runs exceeds; by default one beyond all stamps.
+        on_caches: Called after the metadata of a cache has changed.
+        on_use: Reports accesses to a cache. It is called with the bucket, the digests of the keys, whether
+            some are written, and whether they come from another replica.
+        resolvers: Reduces siblings to one value.
+        newest: Returns a timestamp that no value from before this start exceeds. By default it is above all
+            timestamps.
     """
 
     name: Final = "buckets"
@@ -137,7 +146,7 @@ class BucketRegistry:
             )
             bucket = self._make(name[len(_PREFIX) :], space, stored.truncate_before, properties, stored=True)
             bucket.generation, bucket.staged = generation, staged
-            # Records without a stamp rank above the defaults if their properties were ever changed.
+            # An entry without a timestamp ranks above the defaults if its properties were ever changed.
             bucket.stamp = stored.stamp or int(properties != self.initial_properties(bucket.name))
             bucket.timestamps = timestamps_or_whole(
                 stored.timestamps, bucket.stamp, is_removed=stored.is_removed
@@ -160,12 +169,12 @@ class BucketRegistry:
         engine.declare_spaces([*live, *(space | ELEMENTS for space in live)])
 
     def _make(
-        self, name: bytes, space: int, floor: int, properties: BucketProperties, *, stored: bool
+        self, name: bytes, space: int, flushed_at: int, properties: BucketProperties, *, stored: bool
     ) -> Bucket:
-        return Bucket(name, space, floor, properties, stored, self.hasher)
+        return Bucket(name, space, flushed_at, properties, stored, self.hasher)
 
     def _orphan_spaces(self) -> set[int]:
-        """Spaces that have records but no bucket, perhaps because the bucket's entry was lost."""
+        """Return the spaces that have records but no bucket, perhaps because the bucket's entry was lost."""
         live = {bucket.space for bucket in self.by_name.values()}
         known = {space & ~ELEMENTS for space in self._engine.spaces()}
         self._space_last = max([self._space_last, *known])
@@ -182,7 +191,7 @@ class BucketRegistry:
         if bucket is None:
             if not 1 <= len(name) <= 255:
                 raise InvalidRequest(f"a bucket name is 1 to 255 bytes, not {len(name)}")
-            # Not remembered: reading many buckets that do not exist must not grow memory.
+            # Do not cache it: reading many buckets that do not exist must not grow the memory.
             bucket = self._make(name, 0, 0, self.initial_properties(name), stored=False)
             if bucket.properties is not DEFAULTS:
                 bucket.rule = self._placement.rule(bucket.prefix, bucket.properties)
@@ -195,7 +204,7 @@ class BucketRegistry:
         return name in self.by_name and self.by_name[name].is_exact
 
     def key_order(self, name: bytes) -> bytes:
-        """A tag of the order in which a bucket's keys are listed now. A cursor holds for one such order."""
+        """Return a tag for the current order of a bucket's keys. A cursor is valid for only one order."""
         bucket = self.get(name)
         return digest.digest(bucket.prefix + bucket.rule)
 
@@ -208,12 +217,12 @@ class BucketRegistry:
         return self.get(name[1 : 1 + name[0]])
 
     def for_write(self, name: bytes) -> Bucket:
-        """Return a bucket for a client's write. A new bucket is recorded in the log first.
+        """Return a bucket for a client's write. A new bucket is persisted first.
 
         Raises:
             InvalidRequest: As ``get``.
             LimitReached: The bucket is new, and there are ``BUCKETS_MAX`` already.
-            StorageError: It cannot be recorded.
+            StorageError: It cannot be persisted.
         """
         self.check_room(name)
         bucket = self.for_merge(name)
@@ -239,12 +248,12 @@ class BucketRegistry:
         return bucket
 
     def truncate(self, name: bytes, stamp: int) -> int:
-        """Hide everything in the bucket; returns the engine's ticket.
+        """Flush a bucket by raising its flush timestamp and giving it a new space. Returns the ticket.
 
-        Its keys are counted no more, and compaction drops them.
+        Its old keys are no longer counted, and compaction drops them.
 
         Args:
-            stamp: At least the greatest stamp in the bucket. For any other stamp use ``raise_floor``.
+            stamp: At least the greatest timestamp in the bucket. For any other timestamp use ``raise_floor``.
         """
         bucket = self.for_merge(name)
         if bucket.is_exact:
@@ -272,11 +281,11 @@ class BucketRegistry:
                 self.retire(space, before.properties.n)
 
     def raise_floor(self, name: bytes, stamp: int) -> int:
-        """Hide values up to ``stamp``, minted by another node; returns the ticket or 0.
+        """Apply a flush timestamp that another node has chosen. Returns the ticket, or 0 if nothing changed.
 
-        Where no value can be newer this is ``truncate``. Else the bucket keeps its space, as newer values
-        were written after the truncation and must stay; hidden keys are counted until garbage collection has
-        removed them.
+        If no local value can be newer, this is ``truncate``. Otherwise the bucket keeps its space, because
+        the newer values were written after the flush and must stay. The hidden keys are then counted until
+        garbage collection has removed them.
         """
         bucket = self.get(name)
         if stamp <= bucket.floor or bucket.is_exact:
@@ -299,12 +308,12 @@ class BucketRegistry:
         properties: BucketProperties,
         stamp: int = 0,
         named: Collection[str] | None = None,
-        **facts: Any,
+        **attributes: Any,
     ) -> int:
-        """Change properties, and further ``facts`` in the same write; returns the engine's ticket.
+        """Change properties, and further ``attributes`` in the same write; returns the engine's ticket.
 
         Args:
-            stamp: The stamp of the change. It is raised above that of the previous change if necessary.
+            stamp: The timestamp of the change. It is raised above that of the previous change if necessary.
             named: The properties to take from ``properties``; by default all.
         Raises:
             InvalidRequest: A property out of range.
@@ -319,21 +328,24 @@ class BucketRegistry:
         properties, overruled = merging.without_conflicts(
             merging.overlaid(bucket.properties, properties, fields)
         )
-        facts["timestamps"] = bucket.timestamps.with_change(fields, stamp).with_overruled(overruled)
-        facts["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
-        return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **facts)
+        attributes["timestamps"] = bucket.timestamps.with_change(fields, stamp).with_overruled(overruled)
+        attributes["life"] = bucket.life + (bucket.is_exact and not properties.consistent)
+        return self.update(bucket, properties=properties, stamp=max(stamp, bucket.stamp + 1), **attributes)
 
     def completed(self, name: bytes, properties: BucketProperties) -> BucketProperties:
-        """Fill in the properties that keep their values when a change leaves them out.
+        """Fill in the properties that keep their values when a change leaves them unset.
 
-        A bucket that becomes exact gets slots unless it has tags, so that keys can share a partition.
+        A bucket that becomes strongly consistent gets slots unless it has tags, so that keys can share a
+        partition.
         """
         known = self.get(name).properties
-        kept: dict[str, object] = {one: bool(getattr(known, one)) for one in _STICKY}
+        kept: dict[str, object] = {field: bool(getattr(known, field)) for field in _STICKY}
         if properties.consistent and not known.consistent and not properties.tags:
             kept["slots"] = True
         kept["partition"] = known.partition
-        missing = {one: value for one, value in kept.items() if getattr(properties, one) is msgspec.UNSET}
+        missing = {
+            field: value for field, value in kept.items() if getattr(properties, field) is msgspec.UNSET
+        }
         properties = msgspec.structs.replace(properties, **missing)
         if properties.resolver in (None, resolvers.DEFAULT):
             properties = msgspec.structs.replace(properties, resolver=msgspec.UNSET)
@@ -346,9 +358,9 @@ class BucketRegistry:
         return properties
 
     def remove(self, name: bytes, stamp: int, **facts: Any) -> int:
-        """Give an empty, plain bucket the properties of a new one, and list it no more until its next write.
+        """Remove an empty, eventually consistent bucket: reset it, and unlist it until its next write.
 
-        Its floor stays, because other nodes may still send old values.
+        Its flush timestamp stays, because other nodes may still send old values.
         """
         bucket = self.for_merge(name)
         stamp = max(stamp, bucket.stamp + 1)
@@ -363,7 +375,7 @@ class BucketRegistry:
         return self.update(self.for_merge(name), conversion=conversion)
 
     def staged_form(self, name: bytes) -> Bucket:
-        """A bucket as it will be after the switch to its staged copy."""
+        """Return a bucket as it will be after the switch to its conversion's staged copy."""
         bucket = self.by_name[name]
         target = bucket.conversion.properties if bucket.conversion else None
         assert target is not None
@@ -375,13 +387,13 @@ class BucketRegistry:
     def staged_spaces(self) -> list[int]:
         """The spaces of staged copies. Their records belong to no bucket yet."""
         copies = [bucket.staged for bucket in self.converted.values() if bucket.staged.stamp]
-        return [one.space | part for one in copies for part in (0, ELEMENTS)]
+        return [staged.space | part for staged in copies for part in (0, ELEMENTS)]
 
     def resize(self, name: bytes, n: Copies, mark: int) -> None:
-        """Set a bucket's N, as of the layout with this mark. Quorums and a home beyond it are reset.
+        """Set a bucket's N, as of the layout with this mark. Quorums and a home that no longer fit are reset.
 
         Raises:
-            StorageError: It cannot be recorded.
+            StorageError: The change cannot be persisted.
         """
         bucket = self.for_merge(name)
         if bucket.resized >= mark:
@@ -394,23 +406,27 @@ class BucketRegistry:
             resized=mark,
         )
 
-    def update(self, bucket: Bucket, **facts: Any) -> int:
-        """Change attributes of a stored bucket, and store it; returns the engine's ticket."""
+    def update(self, bucket: Bucket, **attributes: Any) -> int:
+        """Set attributes of a stored bucket, persist it, and notify listeners; returns the engine's ticket.
+
+        A new ``generation`` switches the bucket to its staged copy, or to an empty space if that copy is
+        incomplete. If persisting fails, the bucket is rolled back.
+        """
         before = copy(bucket)
-        if is_switched := facts.get("generation", bucket.generation) != bucket.generation:
-            after = _set_facts(copy(bucket), facts)
+        if is_switched := attributes.get("generation", bucket.generation) != bucket.generation:
+            after = _set_facts(copy(bucket), attributes)
             after.rule = self._placement.rule(after.prefix, after.properties, after.generation)
             self.before_switch(before, after)
-        _set_facts(bucket, facts)
+        _set_facts(bucket, attributes)
         properties = bucket.properties
         is_exact = bool(properties.consistent)
         conversion, staged = bucket.conversion, before.staged
         if is_switched:
-            is_whole = staged.is_prepared and bucket.generation == before.generation + 1
-            bucket.space = staged.space if is_whole else self.next_space()
+            is_complete = staged.is_prepared and bucket.generation == before.generation + 1
+            bucket.space = staged.space if is_complete else self.next_space()
             bucket.staged = StagedCopy(self._space_last)
         elif is_exact != before.is_exact or (is_exact and bucket.life != before.life):
-            # A new space hides earlier writes, because all replicas must begin without records.
+            # A new space hides earlier writes, because all replicas must start the new mode without records.
             bucket.space, bucket.floor = self.next_space(), 0
         if conversion and (
             conversion.phase > ConversionPhase.PREPARED or not bucket.has_staged(conversion.stamp)
@@ -419,7 +435,7 @@ class BucketRegistry:
         try:
             ticket = self.store(bucket)
         except BaseException:
-            for name in (*facts, "space", "floor", "staged"):
+            for name in (*attributes, "space", "floor", "staged"):
                 setattr(bucket, name, getattr(before, name))
             raise
         if staged.stamp and not bucket.has_staged(staged.stamp) and bucket.space != staged.space:
@@ -436,14 +452,14 @@ class BucketRegistry:
         self.on_change(bucket.name)
         return ticket
 
-    # Exchange with other nodes.
+    # Gossip.
 
     def digest(self) -> bytes:
-        """A digest of 16 bytes of all shared facts. It is equal on nodes that agree."""
+        """Return a 16-byte digest of all gossiped metadata. It is equal on nodes that agree."""
         return self.summary.digest()
 
     def export(self, keys: Iterable[bytes] | None = None) -> bytes:
-        """Floors and properties of some buckets, or of every stored one, for ``merge`` on another node."""
+        """Encode the metadata of some buckets, or of all stored ones, for ``merge`` on another node."""
         if keys is not None:
             return msgspec.msgpack.encode([gossiped_facts(self.by_name[name]) for name in sorted(keys)])
         if not self._export:
@@ -476,19 +492,19 @@ class BucketRegistry:
     def _merge_one(self, entry: GossipedBucket) -> bool:
         changed = not self.get(entry.name).stored
         bucket = self.for_merge(entry.name)
-        facts = merging.merged_attributes(gossiped_facts(bucket), entry)
+        attributes = merging.merged_attributes(gossiped_facts(bucket), entry)
         if entry.generation > bucket.generation:
-            facts |= {"generation": entry.generation, "floor": entry.floor}
+            attributes |= {"generation": entry.generation, "floor": entry.floor}
         if entry.conversion is not None and (
             bucket.conversion is None or entry.conversion > bucket.conversion
         ):
-            facts["conversion"] = entry.conversion
-        if facts:
-            self.update(bucket, **facts)
+            attributes["conversion"] = entry.conversion
+        if attributes:
+            self.update(bucket, **attributes)
         if entry.floor > bucket.floor and not bucket.is_exact and entry.generation == bucket.generation:
             self.raise_floor(entry.name, entry.floor)
             changed = True
-        return changed or bool(facts)
+        return changed or bool(attributes)
 
     def names(self) -> list[bytes]:
         """Stored buckets, sorted."""
@@ -497,7 +513,9 @@ class BucketRegistry:
     def listed(self) -> list[bytes]:
         """``names`` without removed buckets and spare ones."""
         return [
-            one for one in self.names() if not (self.by_name[one].is_removed or one.startswith(SPARE_PREFIX))
+            name
+            for name in self.names()
+            if not (self.by_name[name].is_removed or name.startswith(SPARE_PREFIX))
         ]
 
     def kinds(self) -> set[BucketProperties]:
@@ -507,7 +525,7 @@ class BucketRegistry:
         return self._kinds
 
     def copies(self, space: int = 0) -> set[Copies]:
-        """The N of the bucket in a space. Without such a bucket: the N of all buckets, and the default."""
+        """Return the N of the bucket in a space, or without such a bucket every N in use and the default."""
         if (owner := self._by_space.get(space & ~ELEMENTS)) is not None:
             return {owner.properties.n}
         return {properties.n for properties in self.kinds()} | {DEFAULTS.n}
@@ -518,14 +536,14 @@ class BucketRegistry:
         return self._space_last
 
     def store(self, bucket: Bucket) -> int:
-        """Write the facts of a bucket; returns the engine's ticket."""
+        """Persist a bucket's metadata; returns the engine's ticket."""
         ticket = self._engine.system_put(_PREFIX + bucket.name, msgspec.json.encode(stored_facts(bucket)))
         bucket.stored = True
         self._update_indexes(bucket)
         return ticket
 
     def _update_indexes(self, bucket: Bucket) -> None:
-        """Update the summary, the flags and the indexes that follow from a bucket's facts."""
+        """Update the gossip summary, the flags and the indexes that are derived from a bucket's metadata."""
         self.summary.put(bucket.name, compared_facts(bucket))
         self._export = b""
         self._by_space[bucket.space] = bucket
@@ -554,8 +572,8 @@ class BucketRegistry:
         _set_indexed(self.unbatched, bucket, belongs=bucket.is_paused or bool(bucket.properties.resolver))
 
 
-def _set_facts(bucket: Bucket, facts: dict[str, Any]) -> Bucket:
-    for name, value in facts.items():
+def _set_facts(bucket: Bucket, attributes: dict[str, Any]) -> Bucket:
+    for name, value in attributes.items():
         setattr(bucket, name, value)
     return bucket
 
