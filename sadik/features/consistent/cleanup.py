@@ -45,9 +45,9 @@ async def remove_spare_copies(bucket: Candidate, partitions: list[int]) -> None:
     hard_state = bucket.hard_state
     answers: Answers = {partition: {} for partition in partitions}
     partitions_by_node: dict[NodeId, list[int]] = {}
-    for one in partitions:
-        for node in bucket.wanted[one]:
-            partitions_by_node.setdefault(node, []).append(one)
+    for spare in partitions:
+        for node in bucket.wanted[spare]:
+            partitions_by_node.setdefault(node, []).append(spare)
     await poll_replicas(bucket, answers, partitions_by_node, None, lambda: False)
     for partition, copies in answers.items():
         after, last = digest_range(partition, hard_state.partition_bits)

@@ -39,7 +39,8 @@ class Following:
         self._round = join.round
         cursor = self._cursor = hard_state.new_cursor(join.position, self.partitions[0])
         positions = {
-            shared: shared.position for shared in {hard_state.cursors[one] for one in self.partitions}
+            shared: shared.position
+            for shared in {hard_state.cursors[partition] for partition in self.partitions}
         }
         same: list[int] = []
         differing: list[int] = []
