@@ -1,4 +1,9 @@
-"""``sadik restore``: sends what a backup holds to a cluster, which merges it with what is there."""
+"""``sadik restore``: sends a backup's records to a cluster, which merges them with its own data.
+
+The command sets the bucket properties first. It then sends packets of eventually consistent data, of hints,
+and of strongly consistent data, in this order, and finally the users and settings. Merging is idempotent, so
+a packet or a whole restore can be repeated.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,7 @@ _MOVES_TIMEOUT_S: Final = 60.0
 """The longest wait for the rebalancing that a bucket's new N has started."""
 _POLL_S: Final = 0.1
 _WITHOUT_ORIGIN: Final = "no parameters"
-"""The error text of a node that does not know the origin query. It forgets deletes by age only."""
+"""The error text of an older node that rejects the origin query. It purges tombstones by age only."""
 _CONSISTENT: Final[dict[str, object]] = {"exact": 1}
 _JSON: Final = {"Content-Type": "application/json"}
 _BYTES: Final = {"Content-Type": "application/octet-stream"}
@@ -77,28 +82,28 @@ class RestoreRun:
         """The reasons why keys that were deleted after the backup may come back. Raises RemoteError."""
         if self.origin is None:
             return ["with --all, keys that were deleted after the backup may come back"]
-        found: list[str] = []
+        warnings: list[str] = []
         is_first = True
-        nodes = [(self.remotes[0], one) for one in self.relayed] or [(one, {}) for one in self.remotes]
+        nodes = [(self.remotes[0], route) for route in self.relayed] or [(one, {}) for one in self.remotes]
         for remote, relayed in nodes:
             try:
                 answer = remote.parsed(
                     remote.ask("POST", "/v1/restore", query=self.origin | relayed, headers=_BYTES, body=b"")
                 )
-                found += answer["warnings"]
+                warnings += answer["warnings"]
                 is_first &= answer["is_first"]
             except RemoteError as error:
                 if HTTPStatus.BAD_REQUEST < error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
                     raise
                 is_first = False
                 if error.status == HTTPStatus.BAD_REQUEST:
-                    found.append("a node has an earlier version, so deleted keys of caches may come back")
-        found += [
+                    warnings.append("a node has an earlier version, so deleted keys of caches may come back")
+        warnings += [
             _deletes_come_back(name)
             for name in buckets.listed()
             if buckets.get(name).is_exact and not is_first
         ]
-        return list(dict.fromkeys(found))
+        return list(dict.fromkeys(warnings))
 
     async def send(
         self, packets: Packets, shown: Any, *, is_consistent: bool = False, is_hinted: bool = False
@@ -217,13 +222,13 @@ def restore(
         merged, hints, damages = contents.merged, contents.hints, contents.damages
         cluster_id, made_ms = origin_of(SystemFiles(), directory, merged.engines[0])
         origin: dict[str, object] = {"cluster_id": cluster_id, "made_ms": made_ms}
-        relayed = [one for one in map(access.relayed, access.remotes) if one]
+        relayed = [parameters for parameters in map(access.relayed, access.remotes) if parameters]
         run = RestoreRun(access.entrances(), None if takes_all else origin, relayed)
         for warning in (warnings := run.warnings(merged.buckets)):
             session.note(warning, "yellow")
         set_buckets(session, merged.buckets)
-        converted, exact = converted_since(session, merged.buckets, cluster_id), merged.exact
-        for name in [one for one in converted if not merged.buckets.get(one).is_exact]:
+        converted, strong = converted_since(session, merged.buckets, cluster_id), merged.exact
+        for name in [bucket for bucket in converted if not merged.buckets.get(bucket).is_exact]:
             warnings.append(_deletes_come_back(name))
             session.note(warnings[-1], "yellow")
         packets, hinted, pieces = packets_for(merged, hints, converted)
@@ -235,12 +240,12 @@ def restore(
             asyncio.run(run.send(packets, lambda: progress.update(task, completed=merged.position)))
             asyncio.run(run.send(hinted, lambda: None, is_hinted=True))
             asyncio.run(
-                run.send(pieces, lambda: progress.update(task, completed=exact.position), is_consistent=True)
+                run.send(pieces, lambda: progress.update(task, completed=strong.position), is_consistent=True)
             )
         # Users come last, so that applications cannot log in to a half-restored cluster.
         config = restore_config(session.remote, merged.engines, adds_users)
-    gaps = [*map(str, exact.gaps), *half_converted(merged.buckets)]
-    unreadable = len(merged.unreadable | exact.unreadable)
+    gaps = [*map(str, strong.gaps), *half_converted(merged.buckets)]
+    unreadable = len(merged.unreadable | strong.unreadable)
     document = {
         **run.counts.document(),
         **config,
@@ -267,23 +272,31 @@ def restore(
 
 
 def packets_for(merged: Merged, hints: list[Engine], converted: list[bytes]) -> tuple[Packets, ...]:
-    """The packets of plain buckets, of hints, and of exact ones. ``converted`` buckets get the other form."""
-    now_plain, now_ms = (
+    """Return the packets of eventually consistent buckets, of hints, and of strongly consistent buckets.
+
+    The buckets in ``converted`` have changed their consistency mode since the backup, so their records are
+    converted to the other form.
+    """
+    now_eventual, now_ms = (
         [name for name in converted if merged.buckets.get(name).is_exact],
         SystemClock().wall_ms(),
     )
-    now_exact = [merged.as_exact(name, now_ms) for name in converted if name not in now_plain]
+    now_exact = [merged.as_exact(name, now_ms) for name in converted if name not in now_eventual]
     hinted = [hinted_packets(engine, merged) for engine in hints]
-    plain = chain(merged.packets(), *map(merged.exact.plain_packets, now_plain))
-    return plain, chain(*hinted), chain(merged.exact.packets(now_plain), *now_exact)
+    eventual = chain(merged.packets(), *map(merged.exact.plain_packets, now_eventual))
+    return eventual, chain(*hinted), chain(merged.exact.packets(now_eventual), *now_exact)
 
 
 def converted_since(session: CliSession, buckets: BucketRegistry, cluster_id: str) -> list[bytes]:
-    """The buckets that have become exact or plain since a backup of this cluster."""
+    """The buckets whose consistency mode has changed since the backup, if it is of this cluster."""
     if session.remote.get("/v1/status").get("cluster_id") != cluster_id:
         return []
     known = {name: session.remote.get(f"/v1/buckets/{escape(name)}") for name in buckets.listed()}
-    return [name for name, one in known.items() if bool(one.get("consistent")) != buckets.get(name).is_exact]
+    return [
+        name
+        for name, properties in known.items()
+        if bool(properties.get("consistent")) != buckets.get(name).is_exact
+    ]
 
 
 def _deletes_come_back(name: bytes) -> str:
@@ -315,8 +328,8 @@ def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
 
     The cluster may refuse some, for example if it has other sites.
 
-    A bucket gets the placement and the kind of the backup only while it has no keys, because its clients may
-    rely on the present ones.
+    A bucket gets the backup's key placement and consistency mode only while it has no keys, because its
+    clients may rely on the current ones.
 
     Args:
         creates: The bucket does not exist, and gets the properties even if it was removed.
@@ -325,20 +338,24 @@ def set_bucket(session: CliSession, bucket: Bucket, *, creates: bool) -> None:
     if wanted == BucketProperties():
         return
     known = decode_properties(session.remote.ask("GET", f"/v1/buckets/{escape(name)}").body)
-    placed = {one: True for one in _PLACEMENT_FLAGS if getattr(wanted, one) and not getattr(known, one)}
+    placement = {
+        flag: True for flag in _PLACEMENT_FLAGS if getattr(wanted, flag) and not getattr(known, flag)
+    }
     if wanted.consistent and not known.consistent:
-        placed |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
-    otherwise = "stays plain" if "consistent" in placed else f"stays without {' and '.join(placed)}"
+        placement |= {"tags": bool(wanted.tags), "slots": bool(wanted.slots)}
+    otherwise = "stays plain" if "consistent" in placement else f"stays without {' and '.join(placement)}"
     refusal = (
-        f"bucket {quoted(name)} {otherwise}: it has keys here" if placed and _has_keys(session, name) else ""
+        f"bucket {quoted(name)} {otherwise}: it has keys here"
+        if placement and _has_keys(session, name)
+        else ""
     )
     change = partial(_change, session, name, only_unset=not creates)
-    if not (refusal and "consistent" in placed):
+    if not (refusal and "consistent" in placement):
         _set_ordinary(session, name, wanted, known, change)
     if refusal:
         session.note(refusal, "yellow")
-    elif placed:
-        change(placed, otherwise)
+    elif placement:
+        change(placement, otherwise)
 
 
 def _set_ordinary(
@@ -353,10 +370,14 @@ def _set_ordinary(
         verb = "keeps" if wanted.consistent else "gets"
         document = properties_document(ordinary)
         # A cluster that lacks the resolver or the home site must still get the other properties.
-        optional = {one: document.pop(one) for one in ("resolver", "home") if one in document}
+        optional = {
+            property_name: document.pop(property_name)
+            for property_name in ("resolver", "home")
+            if property_name in document
+        }
         change(document, f"{verb} the default properties")
-        for one, value in optional.items():
-            change({one: value}, f"stays without its {one}")
+        for property_name, value in optional.items():
+            change({property_name: value}, f"stays without its {property_name}")
     elif ordinary not in (own, BucketProperties()):
         session.note(f"bucket {quoted(name)} keeps the properties that it has here", "yellow")
 
@@ -383,7 +404,8 @@ def _change(
 ) -> None:
     """Change the properties of a bucket. If the cluster refuses, print a warning with ``otherwise``.
 
-    A bucket that has got another N moves data, and the cluster refuses some changes until that is over.
+    A change of N starts rebalancing, during which the cluster refuses some changes. A refused change is
+    therefore retried once, after waiting for rebalancing to end.
     """
     path, body = f"/v1/buckets/{escape(name)}", msgspec.json.encode(document)
     headers = _JSON | {ONLY_UNSET_HEADER: "true"} if only_unset else _JSON
