@@ -1,4 +1,8 @@
-"""The options that all commands of ``sadik`` share: node, credentials, and output format."""
+"""The options that all commands of ``sadik`` share: node, credentials, and output format.
+
+``RemoteCommand`` parses them into a ``CliSession``, through which a command contacts nodes and prints its
+result.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +103,7 @@ class CliSession:
         Raises:
             RemoteError: No answer, or a member has no HTTP address of its own.
         """
-        found: dict[str, Remote] = {}
+        remotes: dict[str, Remote] = {}
         for member in self.remote.get("/v1/members")["members"] if members is None else members:
             if member["state"] not in ("alive", "suspect"):
                 continue
@@ -107,7 +111,9 @@ class CliSession:
                 detail = f"nobody knows an HTTP address of {member['node']}: ask node after node, with --node"
                 raise RemoteError({"code": "ERR", "detail": detail, "outcome": "refused"})
             remote = self.remote.at(Address.parse(member["http"]))
-            if other := next((name for name, one in found.items() if one.address == remote.address), None):
+            if other := next(
+                (name for name, known in remotes.items() if known.address == remote.address), None
+            ):
                 # One node would answer for both, as on two machines with the default address.
                 detail = (
                     f"{other} and {member['node']} have the same HTTP address, {remote.address}: "
@@ -119,8 +125,8 @@ class CliSession:
                     remote.get("/health")
                 except RemoteError:
                     continue
-            found[member["node"]] = remote
-        return found
+            remotes[member["node"]] = remote
+        return remotes
 
     def show(self, document: object, *parts: RenderableType) -> None:
         """Print ``document`` with ``--json``, and otherwise ``parts``."""
@@ -147,7 +153,10 @@ class CliSession:
 
 
 def connection_options(context: click.Context) -> str:
-    """The connection options that were typed, each after a space. The same shell still has the variables."""
+    """The connection options given on the command line, each preceded by a space.
+
+    Environment variables are left out, because they still apply when a command is pasted into the same shell.
+    """
     return "".join(f" {flag} {quoted(value)}" for flag, value in context.meta.get(_GIVEN, {}).items())
 
 
@@ -157,7 +166,7 @@ def with_options(message: str, options: str) -> str:
 
 
 def people(*, stderr: bool = False, wide: bool = False) -> Console:
-    """A console without markup, so users' names and values are printed as they are.
+    """A console for human-readable output. Markup is off, so names and values are printed verbatim.
 
     It wraps no lines with ``wide``, or if the output is no terminal.
     """

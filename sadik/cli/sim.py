@@ -1,7 +1,7 @@
 """``sadik sim``: runs seeds and scenarios in the simulator.
 
-Everything here runs in this program; no node is asked. The simulator is imported by the commands that need
-it: it brings the whole server along.
+Everything runs in this process, and no real node is contacted. The commands import the simulator lazily,
+because it imports the whole server.
 """
 
 from __future__ import annotations
@@ -180,10 +180,10 @@ def run(
             on_result=on_result,
             stop=lambda: bool(interrupted) or (fail_fast and failed > 0),
         )
-    whole = options.faults and options.nodes in (None, PROFILES[options.profile].shape.nodes)
-    # Some faults strike only the files of the log.
-    whole = whole and options.engine == "log"
-    wanted = coverage if coverage is not None else whole and summary.seeds >= COVERAGE_SEEDS
+    is_unmodified = options.faults and options.nodes in (None, PROFILES[options.profile].shape.nodes)
+    # Some faults apply only to the files of the log engine.
+    is_unmodified = is_unmodified and options.engine == "log"
+    wanted = coverage if coverage is not None else is_unmodified and summary.seeds >= COVERAGE_SEEDS
     passed = summary.succeeded(coverage=wanted)
     document = sim_tables.campaign_document(
         summary,
@@ -200,7 +200,7 @@ def run(
     if interrupted:
         raise click.Abort
     if summary.failed and (shrinks if shrinks is not None else not as_json):
-        plan = _plan(min(one.seed for one in summary.failed), None, world)
+        plan = _plan(min(result.seed for result in summary.failed), None, world)
         _shrink(plan, _CAMPAIGN_RUNS, None, as_json)
     return EXIT_OK if passed else EXIT_FAILED
 
@@ -248,7 +248,8 @@ def replay(
             try:
                 print(line)
             except OSError as error:
-                # A simulated node is the caller, and would take a closed pipe for a fault of its own.
+                # Raise later: the caller is a simulated node, which would treat a closed pipe as its own
+                # fault.
                 unwritten.append(error)
 
     if not as_json:
@@ -353,22 +354,22 @@ def scenario(
     if record is not None and len(files) > 1:
         raise click.UsageError(f"--record takes one scenario, and these are {len(files)}")
     for path in files:
-        story, outputs = play_file(path, record)
-        difference = story.difference(outputs)
+        played, outputs = play_file(path, record)
+        difference = played.difference(outputs)
         if update and difference:
-            write_file("--update", path, story.render(outputs).encode())
+            write_file("--update", path, played.render(outputs).encode())
         if show and not as_json:
-            print(story.render(outputs))
+            print(played.render(outputs))
         document.append(
             {
                 "scenario": path,
-                "commands": len(story.commands),
+                "commands": len(played.commands),
                 "difference": difference,
                 "updated": bool(update and difference),
             }
         )
     _show(as_json, document, sim_tables.scenarios(document))
-    return EXIT_FAILED if any(one["difference"] and not update for one in document) else EXIT_OK
+    return EXIT_FAILED if any(outcome["difference"] and not update for outcome in document) else EXIT_OK
 
 
 def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, list[list[str]]]:
@@ -385,17 +386,17 @@ def play_file(path: str, record: str | None, bug: str = "") -> tuple[Scenario, l
 
     if record is not None and os.path.realpath(record) == os.path.realpath(path):
         raise click.UsageError(f"--record would replace the scenario {path}")
-    told, history = read_text(path), History()
+    text, history = read_text(path), History()
     try:
-        story = parse(told)
-        outputs = play(story, history)
+        parsed = parse(text)
+        outputs = play(parsed, history)
     except ScenarioError as error:
         raise click.ClickException(f"{path}: {error}") from None
     if record is not None:
-        history.setup.title = story.title or f"The scenario {os.path.basename(path)}"
+        history.setup.title = parsed.title or f"The scenario {os.path.basename(path)}"
         history.setup.bug = bug
         write_file("--record", record, encode_run(history))
-    return story, outputs
+    return parsed, outputs
 
 
 @sim.command()
@@ -411,16 +412,16 @@ def view(path: str, keys: tuple[str, ...], output: str | None) -> None:
     from sadik.study.histories.accesses import is_cut_short, read_run
     from sadik.study.timeline import page_of
 
-    told = read_text(path)
+    text = read_text(path)
     try:
-        page = page_of(read_run(told), [os.fsencode(key) for key in keys])
+        page = page_of(read_run(text), [os.fsencode(key) for key in keys])
     except InvalidRequest as error:
         raise click.UsageError(f"{path}: {error}") from None
     output = output or f"{os.path.splitext(path)[0]}.html"
     if os.path.realpath(output) == os.path.realpath(path):
         raise click.UsageError(f"the page would replace {path}; give --output")
     write_file("--output", output, page.encode())
-    if is_cut_short(told):
+    if is_cut_short(text):
         people(stderr=True).print("The last line is cut short, and is left out.")
     print(output)
 
@@ -482,9 +483,9 @@ def _options(world: dict[str, Any]) -> CampaignOptions:
 
     if world["profile"] not in PROFILES:
         raise click.UsageError(f"--profile must be one of {', '.join(PROFILES)}, not {world['profile']!r}")
-    least = PROFILES[world["profile"]].nodes_min
-    if world["nodes"] is not None and world["nodes"] < least:
-        raise click.UsageError(f"--profile {world['profile']} needs {least} --nodes")
+    nodes_min = PROFILES[world["profile"]].nodes_min
+    if world["nodes"] is not None and world["nodes"] < nodes_min:
+        raise click.UsageError(f"--profile {world['profile']} needs {nodes_min} --nodes")
     for part, check in (("engine", check_engine), ("hash", address_hash)):
         try:
             check(world[part])
@@ -528,16 +529,16 @@ def _plan(seed: int | None, plan_file: str | None, world: dict[str, Any]) -> Pla
 
 
 def _scenario_files(paths: Sequence[str]) -> list[str]:
-    found: list[str] = []
+    files: list[str] = []
     for path in paths:
         if os.path.isdir(path):
             names = sorted(name for name in os.listdir(path) if name.endswith(".txt"))
-            found += [os.path.join(path, name) for name in names]
+            files += [os.path.join(path, name) for name in names]
         else:
-            found.append(path)
-    if not found:
+            files.append(path)
+    if not files:
         raise click.UsageError(f"there is no .txt file in {', '.join(paths)}")
-    return found
+    return files
 
 
 def read_text(path: str) -> str:

@@ -1,4 +1,7 @@
-"""Campaigns, runs and plans of the simulated world: documents for programs, tables for people."""
+"""The output of ``sadik sim``: campaigns, runs and plans as JSON documents and as tables.
+
+A plan lists the cluster, faults and client steps of one run. A campaign runs the plans of many seeds.
+"""
 
 from __future__ import annotations
 
@@ -147,10 +150,10 @@ def _invariants(document: Document) -> RenderableType:
     for name in ("times", "seeds"):
         rows.add_column(name, justify="right")
     rows.add_column("first seeds")
-    for name, found in document["invariants"].items():
-        seeds = ", ".join(map(str, found["seeds"][:8])) + (", ..." if len(found["seeds"]) > 8 else "")
+    for name, broken in document["invariants"].items():
+        seeds = ", ".join(map(str, broken["seeds"][:8])) + (", ..." if len(broken["seeds"]) > 8 else "")
         rows.add_row(
-            Text(name, style="red"), f"{found['violations']:,}", f"{len(found['seeds']):,}", Text(seeds)
+            Text(name, style="red"), f"{broken['violations']:,}", f"{len(broken['seeds']):,}", Text(seeds)
         )
     return rows
 
@@ -185,12 +188,12 @@ def result_document(result: Result) -> Document:
         "counts": dict(sorted(result.counts.items())),
         "violations": [
             {
-                "invariant": one.invariant,
-                "text": one.text,
-                "operations": list(one.operations),
-                "key": one.key.decode("utf-8", "backslashreplace"),
+                "invariant": violation.invariant,
+                "text": violation.text,
+                "operations": list(violation.operations),
+                "key": violation.key.decode("utf-8", "backslashreplace"),
             }
-            for one in result.violations
+            for violation in result.violations
         ],
     }
 
@@ -199,7 +202,7 @@ def failure(result: Result, command: str) -> list[RenderableType]:
     """A short report on a failed seed, with the command that replays it."""
     head = Text(f"seed {result.seed} failed", style="red")
     parts: list[RenderableType] = [head]
-    parts += [_violation(one) for one in result.violations[:3]]
+    parts += [_violation(violation) for violation in result.violations[:3]]
     if len(result.violations) > 3:
         parts.append(Text(f"  and {len(result.violations) - 3:,} more"))
     parts.append(Text(f"  {command}", style="dim"))
@@ -222,11 +225,11 @@ def verdict(result: Result) -> list[RenderableType]:
     return [*parts, *map(_violation, result.violations)]
 
 
-def _violation(one: Violation) -> RenderableType:
+def _violation(violation: Violation) -> RenderableType:
     rows = Table.grid(padding=(0, 1))
     rows.add_column(style="red", no_wrap=True)
     rows.add_column(overflow="fold")
-    rows.add_row(f"  {one.invariant}", Text(one.text))
+    rows.add_row(f"  {violation.invariant}", Text(violation.text))
     return rows
 
 
@@ -256,14 +259,14 @@ def visible_part(line: str, hidden: tuple[str, ...]) -> str:
 # Plans.
 
 
-def plan(one: Plan) -> list[RenderableType]:
+def plan(run_plan: Plan) -> list[RenderableType]:
     """A plan as tables: its sizes, and its faults in order."""
-    shape, weather = one.shape, one.weather
+    shape, weather = run_plan.shape, run_plan.weather
     rows = Table.grid(padding=(0, 2))
     rows.add_column(style="dim", no_wrap=True)
     rows.add_column(overflow="fold")
     zones = f" in {counted(shape.zones, 'zone')}" if shape.zones else ""
-    rows.add_row("seed", f"{one.seed} of profile {one.profile}")
+    rows.add_row("seed", f"{run_plan.seed} of profile {run_plan.profile}")
     rows.add_row("cluster", f"{counted(shape.nodes, 'node')}{zones}, sync {shape.sync}")
     if shape.engine != "log":
         rows.add_row("engine", shape.engine)
@@ -271,35 +274,41 @@ def plan(one: Plan) -> list[RenderableType]:
         rows.add_row("hash", shape.hash)
     if shape.placement != "balanced":
         rows.add_row("placement", _placement(shape.placement, shape.vnodes))
-    rows.add_row("clients", f"{one.clients}, {counted(len(one.steps), 'step')} in {one.horizon_s:g} s")
+    rows.add_row(
+        "clients", f"{run_plan.clients}, {counted(len(run_plan.steps), 'step')} in {run_plan.horizon_s:g} s"
+    )
     if shape.exact_n:
-        rows.add_row("exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(one.exact_steps), 'step')}")
+        rows.add_row(
+            "exact", f"{counted(shape.exact_n, 'replica')}, {counted(len(run_plan.exact_steps), 'step')}"
+        )
     rows.add_row(
         "network", f"{1000 * weather.latency_s:g} ms, {weather.bytes_per_s / 1e6:g} MB/s on the average"
     )
-    return [rows, *_fault_tables(one)]
+    return [rows, *_fault_tables(run_plan)]
 
 
-def _fault_tables(one: Plan) -> Iterator[RenderableType]:
+def _fault_tables(run_plan: Plan) -> Iterator[RenderableType]:
     """A table of the faults, and one of the changes of the layout, where there are any."""
-    if one.disturbances:
-        yield from (Text(), _disturbances(one))
-    if one.rearrangements:
-        yield from (Text(), _layout_changes(one))
+    if run_plan.disturbances:
+        yield from (Text(), _disturbances(run_plan))
+    if run_plan.rearrangements:
+        yield from (Text(), _layout_changes(run_plan))
 
 
-def _layout_changes(one: Plan) -> RenderableType:
+def _layout_changes(run_plan: Plan) -> RenderableType:
     rows = table("layout")
     rows.add_column("at s", justify="right")
     rows.add_column("asked")
-    for change in one.rearrangements:
+    for change in run_plan.rearrangements:
         staged = "" if change.commits else ", with the next change"
-        rows.add_row(_change(one, change) + staged, f"{change.at_s:.3f}", one.shape.names[change.asked])
+        rows.add_row(
+            _change(run_plan, change) + staged, f"{change.at_s:.3f}", run_plan.shape.names[change.asked]
+        )
     return rows
 
 
-def _change(one: Plan, change: Rearrangement) -> str:
-    names = (*one.shape.names, "")
+def _change(run_plan: Plan, change: Rearrangement) -> str:
+    names = (*run_plan.shape.names, "")
     node, other = names[change.node], names[change.other]
     capacity = f" with capacity {change.capacity}" if change.capacity else ""
     match change.action:
@@ -324,15 +333,15 @@ def _placement(name: str, vnodes: int) -> str:
     return f"{name} with {counted(vnodes, 'vnode')}" if vnodes else name
 
 
-def _disturbances(one: Plan) -> RenderableType:
+def _disturbances(run_plan: Plan) -> RenderableType:
     from sadik.sim.records.words import fault_words
 
     rows = table("fault")
     for name in ("at s", "lasts s"):
         rows.add_column(name, justify="right")
     rows.add_column("what happens")
-    names = one.shape.names
-    for fault in one.disturbances:
+    names = run_plan.shape.names
+    for fault in run_plan.disturbances:
         nodes, others = ([names[number] for number in some] for some in (fault.nodes, fault.others))
         words = fault_words(fault.kind, nodes, others, str(fault.amount))
         rows.add_row(fault.kind.replace("_", " "), f"{fault.at_s:.3f}", f"{fault.lasts_s:.3f}", words)
@@ -350,12 +359,12 @@ def shrunk_document(before: Plan, after: Plan, result: Result, *, runs: int, pat
     }
 
 
-def _sizes(one: Plan) -> Document:
+def _sizes(run_plan: Plan) -> Document:
     return {
-        "faults": len(one.disturbances),
-        "layout changes": len(one.rearrangements),
-        "nodes": len(one.shape.names),
-        "steps": len(one.steps) + len(one.exact_steps),
+        "faults": len(run_plan.disturbances),
+        "layout changes": len(run_plan.rearrangements),
+        "nodes": len(run_plan.shape.names),
+        "steps": len(run_plan.steps) + len(run_plan.exact_steps),
     }
 
 
@@ -371,29 +380,33 @@ def shrunk(before: Plan, after: Plan, result: Result, command: str) -> list[Rend
     parts += [*_fault_tables(after), Text(), _steps(after), Text()]
     if after.exact_steps:
         parts += [_exact_steps(after), Text()]
-    parts += [_violation(one) for one in result.violations]
+    parts += [_violation(violation) for violation in result.violations]
     return [*parts, Text(), Text("It again, and what was said:"), Text(f"  {command}")]
 
 
-def _steps(one: Plan) -> RenderableType:
+def _steps(run_plan: Plan) -> RenderableType:
     rows = table("client", "asks", "step", "keys")
     rows.add_column("after s", justify="right")
-    for step in one.steps[:_STEPS_SHOWN]:
+    for step in run_plan.steps[:_STEPS_SHOWN]:
         keys = " ".join(f"k{key}" for key in step.keys)
-        rows.add_row(str(step.client), one.shape.names[step.node], step.verb, keys, f"{step.pause_s:.3f}")
-    if len(one.steps) > _STEPS_SHOWN:
-        rows.add_row("...", "", f"and {len(one.steps) - _STEPS_SHOWN} more", "", "")
+        rows.add_row(
+            str(step.client), run_plan.shape.names[step.node], step.verb, keys, f"{step.pause_s:.3f}"
+        )
+    if len(run_plan.steps) > _STEPS_SHOWN:
+        rows.add_row("...", "", f"and {len(run_plan.steps) - _STEPS_SHOWN} more", "", "")
     return rows
 
 
-def _exact_steps(one: Plan) -> RenderableType:
+def _exact_steps(run_plan: Plan) -> RenderableType:
     rows = table("exact client", "asks", "way", "commands")
     rows.add_column("at s", justify="right")
-    for step in one.exact_steps[:_STEPS_SHOWN]:
+    for step in run_plan.exact_steps[:_STEPS_SHOWN]:
         commands = Text("; ".join(step.commands))
-        rows.add_row(str(step.client), one.shape.names[step.node], step.way, commands, f"{step.at_s:.3f}")
-    if len(one.exact_steps) > _STEPS_SHOWN:
-        rows.add_row("...", "", f"and {len(one.exact_steps) - _STEPS_SHOWN} more", "", "")
+        rows.add_row(
+            str(step.client), run_plan.shape.names[step.node], step.way, commands, f"{step.at_s:.3f}"
+        )
+    if len(run_plan.exact_steps) > _STEPS_SHOWN:
+        rows.add_row("...", "", f"and {len(run_plan.exact_steps) - _STEPS_SHOWN} more", "", "")
     return rows
 
 
@@ -402,12 +415,12 @@ def profiles_document(known: Mapping[str, Profile]) -> list[Document]:
     return [
         {
             "profile": name,
-            "nodes": one.shape.nodes,
-            "faults": list(one.faults),
-            "workloads": list(one.workloads),
-            "sync": sorted(set(one.sync)),
+            "nodes": profile.shape.nodes,
+            "faults": list(profile.faults),
+            "workloads": list(profile.workloads),
+            "sync": sorted(set(profile.sync)),
         }
-        for name, one in known.items()
+        for name, profile in known.items()
     ]
 
 
@@ -417,8 +430,10 @@ def profiles(document: list[Document]) -> list[RenderableType]:
     rows.add_column("nodes", justify="right")
     for name in ("faults", "workloads"):
         rows.add_column(name, overflow="fold")
-    for one in document:
-        rows.add_row(one["profile"], str(one["nodes"]), _words(one["faults"]), _words(one["workloads"]))
+    for profile in document:
+        rows.add_row(
+            profile["profile"], str(profile["nodes"]), _words(profile["faults"]), _words(profile["workloads"])
+        )
     return [rows]
 
 
@@ -428,12 +443,12 @@ def scenarios(document: list[Document]) -> list[RenderableType]:
     rows.add_column("commands", justify="right")
     rows.add_column("")
     parts: list[RenderableType] = []
-    for one in document:
-        words = ("updated", "yellow") if one["updated"] else ("as expected", "green")
-        if one["difference"] and not one["updated"]:
+    for scenario in document:
+        words = ("updated", "yellow") if scenario["updated"] else ("as expected", "green")
+        if scenario["difference"] and not scenario["updated"]:
             words = ("different", "red")
-            parts += [Text(one["scenario"], style="bold"), *_diff(one["difference"]), Text()]
-        rows.add_row(one["scenario"], str(one["commands"]), Text(words[0], style=words[1]))
+            parts += [Text(scenario["scenario"], style="bold"), *_diff(scenario["difference"]), Text()]
+        rows.add_row(scenario["scenario"], str(scenario["commands"]), Text(words[0], style=words[1]))
     return [*parts, rows]
 
 

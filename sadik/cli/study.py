@@ -118,7 +118,7 @@ def study(
 
     as_json = as_json or bool(context.find_root().params.get("as_json"))
     try:
-        studies = [find_study(one) for one in (STUDIES if name in (None, ALL) else [str(name)])]
+        studies = [find_study(study_name) for study_name in (STUDIES if name in (None, ALL) else [str(name)])]
     except InvalidRequest as error:
         raise click.UsageError(str(error)) from None
     if name is None:
@@ -144,19 +144,27 @@ def study(
 
     results: list[Result] = []
     with progress_bar(as_json) as progress:
-        for one in studies:
-            bar = progress.add_task(one.name, total=None, note="")
+        for selected in studies:
+            bar = progress.add_task(selected.name, total=None, note="")
 
             def on_step(done: int, total: int, bar: TaskID = bar) -> None:
                 progress.update(bar, completed=done, total=total)
                 progress.refresh()
 
-            stem = "" if record is None else str(Path(record, one.name))
+            stem = "" if record is None else str(Path(record, selected.name))
             options = Options(
-                seed, effort, jobs or os.cpu_count() or 1, given, one.file, on_step, repetitions, stem, vary
+                seed,
+                effort,
+                jobs or os.cpu_count() or 1,
+                given,
+                selected.file,
+                on_step,
+                repetitions,
+                stem,
+                vary,
             )
             options = replace(options, trace=trace or "", sample=sample or 1.0)
-            results.append(_run(one, options))
+            results.append(_run(selected, options))
     if out is not None:
         _write_report(Path(out), html_of(results, options, version()), results)
     if as_json:
@@ -183,12 +191,12 @@ def _run(study: Study, options: Options) -> Result:
 
 def _list(studies: Sequence[Study], as_json: bool) -> None:
     if as_json:
-        rows = [{"study": one.name, "title": one.title, "seconds": one.seconds} for one in studies]
+        rows = [{"study": study.name, "title": study.title, "seconds": study.seconds} for study in studies]
         print(json.dumps(rows, indent=2))
         return
     table = FittingTable("study", "usual time", "question")
-    for one in studies:
-        table.add_row(one.name, f"{one.seconds:.0f} s", one.title)
+    for study in studies:
+        table.add_row(study.name, f"{study.seconds:.0f} s", study.title)
     console = people()
     console.print(table)
     console.print("Run one with `sadik study NAME`, and add --out DIR for a report with plots.")
@@ -245,7 +253,7 @@ def _show_table(table: Table, keys: int | None = None) -> None:
     for column in columns[keys:]:
         if column in empty:
             continue
-        width = sum(max(map(len, one)) + 2 for one in (*parts[-1], column)) - 2
+        width = sum(max(map(len, cells)) + 2 for cells in (*parts[-1], column)) - 2
         if width > console.width and len(parts[-1]) > keys:
             parts.append(columns[:keys])
         parts[-1].append(column)
@@ -285,7 +293,7 @@ def _read_input(path: str | None, studies: Sequence[Study], option: str = "--inp
 
 
 def _ask_nodes(address: str, studies: Sequence[Study], shared: dict[str, Any]) -> bytes:
-    """The metrics of all nodes that live. Raises RemoteError."""
+    """Fetch the metrics of all live nodes. Raises RemoteError."""
     if len(studies) > 1 or not studies[0].live:
         raise click.UsageError("--from: only `staleness` studies a running cluster")
     session = CliSession.of({**shared, "address": address})

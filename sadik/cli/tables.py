@@ -1,7 +1,7 @@
 """Renders the JSON documents of a node as tables and text.
 
-Every function takes a document as the HTTP interface gives it and returns what to print, in order. A member
-that an older or newer node does not send is shown as missing, never as an error.
+Every function takes a document from the HTTP API, and returns the parts to print, in order. A field that an
+older or newer node does not send is shown as missing, never as an error.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ _PREVIEW_CHARACTERS: Final = 60
 
 
 def status(document: Document) -> list[RenderableType]:
-    """Facts of one node, a line each."""
+    """The status of one node, with one line per field."""
     rows = Table.grid(padding=(0, 2))
     rows.add_column(style="dim", no_wrap=True)
     rows.add_column(overflow="fold")
-    for name, fact in _flat(document):
-        text = size(fact) if name.endswith("bytes") and isinstance(fact, int) else shown(fact)
-        rows.add_row(name, Text(text, style="yellow" if fact is False else ""))
+    for name, value in _flat(document):
+        text = size(value) if name.endswith("bytes") and isinstance(value, int) else shown(value)
+        rows.add_row(name, Text(text, style="yellow" if value is False else ""))
     return [rows]
 
 
@@ -109,16 +109,17 @@ def _processes(node: Document) -> str:
     return f"{up} of {len(states)}" if 0 < up < len(states) else str(len(states))
 
 
-def troubles(found: Sequence[Mapping[str, str]], nodes: int) -> list[RenderableType]:
+def troubles(problems: Sequence[Mapping[str, str]], nodes: int) -> list[RenderableType]:
     """The problems of the cluster, each with its advice."""
-    if not found:
+    if not problems:
         return [Text(f"no problems found on {counted(nodes, 'node')}", style="green")]
     styles = {"error": "red", "warning": "yellow"}
     return [
         Text.assemble(
-            (f"{one['level']}: {one['text']}", styles.get(one["level"], "")), f"\n  {one['advice']}"
+            (f"{problem['level']}: {problem['text']}", styles.get(problem["level"], "")),
+            f"\n  {problem['advice']}",
         )
-        for one in found
+        for problem in problems
     ]
 
 
@@ -128,8 +129,8 @@ def ring(document: Document) -> list[RenderableType]:
     held = sum(node.get("partitions") or 0 for node in nodes) or 1
     capacity = sum(node.get("capacity") or 0 for node in nodes) or 1
     rows = table("node", "up", "zone", "host", spare=("", "host", "zone", "first"))
-    figures = ("capacity", "tokens") if any("tokens" in node for node in nodes) else ("capacity",)
-    for name in (*figures, "replicas", "first", "share", "asked"):
+    numeric_columns = ("capacity", "tokens") if any("tokens" in node for node in nodes) else ("capacity",)
+    for name in (*numeric_columns, "replicas", "first", "share", "asked"):
         rows.add_column(name, justify="right")
     rows.add_column("")
     for node in nodes:
@@ -140,7 +141,7 @@ def ring(document: Document) -> list[RenderableType]:
             Text("yes" if up else "no", style="green" if up else "red"),
             shown(node.get("zone")),
             shown(node.get("host")),
-            *(shown(node.get(name)) for name in figures),
+            *(shown(node.get(name)) for name in numeric_columns),
             shown(node.get("partitions")),
             shown(node.get("first")),
             f"{share:.1%}",
@@ -164,8 +165,8 @@ def tokens(document: Document) -> list[RenderableType]:
     Raises:
         ValueError: The layout has no tokens.
     """
-    found = [one for (one,) in struct.iter_unpack("<Q", base64.b64decode(document["tokens"]))]
-    if not found:
+    positions = [token for (token,) in struct.iter_unpack("<Q", base64.b64decode(document["tokens"]))]
+    if not positions:
         raise ValueError(
             f"layout {document['version']} has no tokens; its placement is {document['placement']}"
         )
@@ -173,7 +174,7 @@ def tokens(document: Document) -> list[RenderableType]:
     # Not a table, which takes seconds for some thousand rows.
     lines = [
         f"{token:016x}  {((token - before) % 2**64 or 2**64) / 2**64:9.4%}  {document['nodes'][owner]}"
-        for token, before, (owner,) in zip(found, [found[-1], *found[:-1]], owners, strict=True)
+        for token, before, (owner,) in zip(positions, [positions[-1], *positions[:-1]], owners, strict=True)
     ]
     return [Text(f"{'token':16}  {'range':>9}  node", style="bold"), Text("\n".join(lines))]
 
@@ -184,7 +185,7 @@ def _placement(document: Mapping[str, Any]) -> str:
 
 
 def _loss(document: Document) -> list[RenderableType]:
-    """The chance of a loss after a plan, and before it. Nothing is said if every node has every key."""
+    """The probability of data loss after a plan and before it. Omitted if every node has every key."""
     loss = document.get("loss")
     if not loss or loss["after"]["dead"] == sum(node["after"] > 0 for node in document["nodes"]):
         return []
@@ -196,7 +197,7 @@ def _loss(document: Document) -> list[RenderableType]:
 
 
 def partition(document: Document, number: int) -> list[RenderableType]:
-    """The nodes of one partition, first choice first.
+    """The preference list of one partition.
 
     Raises:
         ValueError: There is no such partition.
@@ -206,10 +207,10 @@ def partition(document: Document, number: int) -> list[RenderableType]:
         raise ValueError(f"the layout has partitions 0 to {document['partitions'] - 1}")
     row = base64.b64decode(document["assignment"])[2 * width * number :][: 2 * width]
     rows = table("order", "node", "up", "zone", "host", "RESP / HTTP / peer", spare=("host", "zone"))
-    for place in range(len(row) // 2):
-        node = nodes[int.from_bytes(row[2 * place :][:2], "little")]
+    for index in range(len(row) // 2):
+        node = nodes[int.from_bytes(row[2 * index :][:2], "little")]
         rows.add_row(
-            str(place + 1),
+            str(index + 1),
             shown(node.get("node")),
             "yes" if node.get("up", True) else "no",
             shown(node.get("zone")),
@@ -223,13 +224,13 @@ def plan(document: Document) -> list[RenderableType]:
     """The effects of a commit, or the reason why it is refused."""
     changes = document.get("changes") or []
     going = document.get("under_way")
-    under_way = [Text(f"in progress: {going}", style="yellow")] if going else []
+    in_progress = [Text(f"in progress: {going}", style="yellow")] if going else []
     if not changes:
         nothing = Text("Nothing is planned. `sadik join NODE` plans to give data to a member of the cluster.")
-        return [*under_way, nothing, *_loss(document)]
+        return [*in_progress, nothing, *_loss(document)]
     if document.get("refusal"):
         refused = Text(f"This cannot be committed: {document['refusal']}", style="red")
-        return [*under_way, *_staged(changes), refused]
+        return [*in_progress, *_staged(changes), refused]
     rows = table("node")
     for name in ("before", "after", "change", "receives", "bytes"):
         rows.add_column(name, justify="right")
@@ -245,9 +246,9 @@ def plan(document: Document) -> list[RenderableType]:
             size(node["bytes"]),
         )
     head = f"from layout {shown(document.get('base_version'))} to {document['version']}; partitions held:"
-    parts: list[RenderableType] = [*under_way, *_staged(changes), Text(head), rows, *_loss(document)]
+    parts: list[RenderableType] = [*in_progress, *_staged(changes), Text(head), rows, *_loss(document)]
     parts += [Text(f"not met: {violation}", style="yellow") for violation in document["violations"]]
-    parts += [Text(f"warning: {one}", style="yellow") for one in document.get("warnings", ())]
+    parts += [Text(f"warning: {warning}", style="yellow") for warning in document.get("warnings", ())]
     takes = document.get("duration_ms")
     about = "" if takes is None else f", about {duration(takes)}"
     # A node of an earlier version gives its plans no names.
@@ -257,7 +258,7 @@ def plan(document: Document) -> list[RenderableType]:
 
 
 def moves(document: Document) -> list[RenderableType]:
-    """The progress of a move, in total and by node."""
+    """The progress of rebalancing, in total and by node."""
     parts: list[RenderableType] = [Text(moved(document))]
     if document["running"] and document["partitions_total"]:
         parts.append(_progress(document))
@@ -289,16 +290,16 @@ def moves(document: Document) -> list[RenderableType]:
 
 
 def work(document: Document) -> list[str]:
-    """A line for each piece of work on many keys, beside the move. Earlier versions tell of none."""
+    """One line for each bulk background task other than rebalancing. Older nodes report none."""
     return [
-        f"{one['node']}: {one['name']}, {one['percent']} %"
-        + (f", about {duration(one['left_ms'])} left" if one["left_ms"] else "")
-        for one in document.get("work", ())
+        f"{task['node']}: {task['name']}, {task['percent']} %"
+        + (f", about {duration(task['left_ms'])} left" if task["left_ms"] else "")
+        for task in document.get("work", ())
     ]
 
 
 def moved(document: Document) -> str:
-    """The progress of a move in one line."""
+    """The progress of rebalancing in one line."""
     head = f"layout {shown(document['version'])}"
     if not document["running"]:
         keys = document["keys"]
@@ -345,11 +346,9 @@ def hints(document: Document, now_ms: int) -> list[RenderableType]:
             age = _EMPTY_CELL if oldest is None else duration(max(0, now_ms - int(oldest)))
             rows.add_row(owner["owner"], f"{owner['hints']:,}", size(owner["bytes"]), age)
         parts.append(rows)
-    figures = ", ".join(
-        f"{document[name]:,} {name}" for name in ("stored", "delivered", "expired", "dropped")
-    )
+    totals = ", ".join(f"{document[name]:,} {name}" for name in ("stored", "delivered", "expired", "dropped"))
     parts.append(
-        Text(f"{counted(present, 'hint') if present else 'no hints'} now; since the start: {figures}")
+        Text(f"{counted(present, 'hint') if present else 'no hints'} now; since the start: {totals}")
     )
     return parts
 
@@ -371,11 +370,11 @@ def repair(document: Document) -> list[RenderableType]:
 
 def siblings(document: Document, now_ms: int) -> list[RenderableType]:
     """Concurrent values of a key, newest first."""
-    found = document["siblings"]
+    versions = document["siblings"]
     rows = table("", "value", spare=("type", "expires in"))
     for name in ("bytes", "type", "written", "expires in"):
         rows.add_column(name, justify="right" if name != "type" else "left")
-    for number, sibling in enumerate(found, 1):
+    for number, sibling in enumerate(versions, 1):
         payload = base64.b64decode(sibling["value"])
         expires = sibling.get("expires_at_ms")
         rows.add_row(
@@ -386,7 +385,7 @@ def siblings(document: Document, now_ms: int) -> list[RenderableType]:
             ago(now_ms, sibling["stamp_ms"]),
             "never" if expires is None else duration(max(0, expires - now_ms)),
         )
-    head = f"{len(found)} siblings. --sibling N prints one, and a write with their context replaces all:"
+    head = f"{len(versions)} siblings. --sibling N prints one, and a write with their context replaces all:"
     return [Text(head), rows]
 
 
@@ -424,8 +423,8 @@ def explain(document: Document, now_ms: int) -> list[RenderableType]:
 
 
 def _ownership(document: Document) -> list[RenderableType]:
-    """The owner and the voters of an exact partition, and each replica's position."""
-    exact = document["exact"]
+    """The leader and voters of a strongly consistent partition, and each replica's position."""
+    consensus = document["exact"]
     rows = table("node", "role", "condition", "votes", "promised", "position", spare=("promised", "votes"))
     for replica in document["replicas"]:
         if (state := replica.get("exact")) is None:
@@ -441,12 +440,12 @@ def _ownership(document: Document) -> list[RenderableType]:
             _ballot(state["promised"]),
             at if position["ballot"]["number"] else _EMPTY_CELL,
         )
-    owner = Text(f"leader {exact['owner']}") if exact["owner"] else Text("no leader", style="red")
-    voters = " changing to ".join(", ".join(one) for one in exact["voters"]) or _EMPTY_CELL
+    leader = Text(f"leader {consensus['owner']}") if consensus["owner"] else Text("no leader", style="red")
+    voters = " changing to ".join(", ".join(group) for group in consensus["voters"]) or _EMPTY_CELL
     return [
         Text(),
         Text.assemble(
-            "strongly consistent: ", owner, f"; ballot {_ballot(exact['ballot'])}; voters {voters}"
+            "strongly consistent: ", leader, f"; ballot {_ballot(consensus['ballot'])}; voters {voters}"
         ),
         rows,
     ]
@@ -470,13 +469,13 @@ def change(document: Mapping[str, Any]) -> str:
             return f"{action} {document.get('node')}{capacity}"
 
 
-def shown(fact: object) -> str:
+def shown(value: object) -> str:
     """A value as the text of a cell: a dash if it is missing, and yes or no for a boolean."""
-    if fact is None or fact == "":
+    if value is None or value == "":
         return _EMPTY_CELL
-    if isinstance(fact, bool):
-        return "yes" if fact else "no"
-    return str(fact)
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return str(value)
 
 
 def size(count: int) -> str:
@@ -538,9 +537,9 @@ def _addresses(node: Mapping[str, Any]) -> str:
     return " ".join(given)
 
 
-def _flat(facts: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    for name, fact in facts.items():
-        if isinstance(fact, Mapping):
-            yield from _flat(fact, f"{prefix}{name}.")
+def _flat(document: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in document.items():
+        if isinstance(value, Mapping):
+            yield from _flat(value, f"{prefix}{name}.")
         else:
-            yield f"{prefix}{name}", fact
+            yield f"{prefix}{name}", value

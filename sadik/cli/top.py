@@ -31,7 +31,7 @@ _QUIT: Final = b"qQ\x04"
 
 
 _HISTORY_NS: Final = 10_000_000_000
-"""The interval at which the history is fetched. It gets a new step as often."""
+"""The interval at which the history is fetched. Nodes add a sample at the same interval."""
 _SPANS: Final = {60: "last 10 min", 180: "last 30 min", 360: "last hour"}
 """The spans of the curves in steps. The shortest span that has all known steps is shown."""
 _CURVE_CHARACTERS: Final = 60
@@ -43,13 +43,13 @@ _MARKS: Final = {"down": "{} down", "up": "{} back", "layout": "layout {}"}
 
 
 class _NodeRow(NamedTuple):
-    """The facts about one node that a row of the table shows.
+    """The data about one node that a row of the table shows.
 
     Attributes:
         about: The member's entry in the overview of the cluster.
         report: The node's own report; empty if the node gives none.
-        missed: Number of writes that other nodes keep for this node; None in the row of a process.
-        moving: The node's part of the running move, or None.
+        missed: The number of hints that other nodes hold for this node; None in the row of a process.
+        moving: The node's progress in the running rebalancing, or None.
     """
 
     about: Document
@@ -73,22 +73,22 @@ class _Column(NamedTuple):
 
 
 _COLUMNS: Final = (
-    _Column("node", lambda one: one.about["node"], str),
-    _Column("state", lambda one: one.about["state"], tables.colored),
-    _Column("requests/s", lambda one: one.report["requests"]["per_second"], "{:,.0f}".format),
-    _Column("p99", lambda one: one.report["requests"]["p99_ms"], lambda ms: _milliseconds(ms)),
-    _Column("writes missed", lambda one: one.missed, "{:,}".format),
+    _Column("node", lambda row: row.about["node"], str),
+    _Column("state", lambda row: row.about["state"], tables.colored),
+    _Column("requests/s", lambda row: row.report["requests"]["per_second"], "{:,.0f}".format),
+    _Column("p99", lambda row: row.report["requests"]["p99_ms"], lambda ms: _milliseconds(ms)),
+    _Column("writes missed", lambda row: row.missed, "{:,}".format),
     _Column(
         "moved",
-        lambda one: (one.moving["partitions_done"], one.moving["partitions_total"]) if one.moving else None,
+        lambda row: (row.moving["partitions_done"], row.moving["partitions_total"]) if row.moving else None,
         lambda parts: "{}/{}".format(*parts),
     ),
-    _Column("keys", lambda one: one.report["keys"], "{:,}".format),
-    _Column("CPU", lambda one: one.report["cpu"], "{:.0%}".format),
-    _Column("memory", lambda one: one.report["memory_bytes"], tables.size),
-    _Column("disk left", lambda one: one.report["disk_free_bytes"], tables.size),
-    _Column("clock ahead", lambda one: one.report["clock_offset_ms"], "{:+} ms".format),
-    _Column("version", lambda one: one.report["version"], str),
+    _Column("keys", lambda row: row.report["keys"], "{:,}".format),
+    _Column("CPU", lambda row: row.report["cpu"], "{:.0%}".format),
+    _Column("memory", lambda row: row.report["memory_bytes"], tables.size),
+    _Column("disk left", lambda row: row.report["disk_free_bytes"], tables.size),
+    _Column("clock ahead", lambda row: row.report["clock_offset_ms"], "{:+} ms".format),
+    _Column("version", lambda row: row.report["version"], str),
 )
 _OPTIONAL_COLUMNS: Final = ("version", "clock ahead", "disk left", "memory", "CPU", "keys")
 _TITLES: Final = tuple(column.title for column in _COLUMNS)
@@ -140,7 +140,7 @@ def top(session: CliSession, sort: str) -> None:
                     past, asked_ns = _curves(session.remote, levels), clock.monotonic_ns()
                 document, failure = session.remote.get("/v1/overview"), []
             except RemoteError as error:
-                # The asked node may be starting again: its last picture stays.
+                # The contacted node may be restarting, so the last table stays on screen.
                 failure = [Text(str(error), style="red")]
 
 
@@ -159,17 +159,17 @@ class RowOrder(NamedTuple):
     def sorted(self, nodes: Sequence[_NodeRow]) -> list[_NodeRow]:
         """Sort the rows. Nodes without a value come last, in their old order."""
         column = _COLUMNS[self.column]
-        known = [one for one in nodes if _value(column, one) is not None]
+        known = [row for row in nodes if _value(column, row) is not None]
         descends = isinstance(_value(column, known[0]), str) == self.is_turned if known else False
         known.sort(key=column.of, reverse=descends)
-        return [*known, *(one for one in nodes if _value(column, one) is None)]
+        return [*known, *(row for row in nodes if _value(column, row) is None)]
 
 
 def picture(document: Document, order: RowOrder = RowOrder(), *, wide: bool = False) -> list[RenderableType]:  # noqa: B008
     """One screen for an overview: the totals, the nodes, and the problems."""
     total, nodes = document["total"], document["nodes"]
     requests = total["requests"]
-    up = sum(one["state"] == "alive" for one in nodes)
+    up = sum(node["state"] == "alive" for node in nodes)
     keys = f"{'' if total.get('keys_are_all', True) else 'at least '}{counted(total['keys'], 'key')}"
     head = (
         f"{document['cluster']}: {up} of {counted(len(nodes), 'node')} up, "
@@ -181,9 +181,12 @@ def picture(document: Document, order: RowOrder = RowOrder(), *, wide: bool = Fa
         parts.append(Text(tables.moved(document["moves"]), style="cyan"))
     if work := tables.work(document["moves"]):
         parts.append(Text("; ".join(work), style="cyan", no_wrap=True, overflow="ellipsis"))
-    for one in document["troubles"]:
+    for problem in document["troubles"]:
         parts.append(
-            Text(f"{one['level']}: {one['text']}", style="red" if one["level"] == "error" else "yellow")
+            Text(
+                f"{problem['level']}: {problem['text']}",
+                style="red" if problem["level"] == "error" else "yellow",
+            )
         )
     return [*parts, _nodes(document, order, wide)]
 
@@ -193,17 +196,21 @@ def _nodes(document: Document, order: RowOrder, wide: bool) -> RenderableType:
     for title in _TITLES[2:]:
         rows.add_column(title, justify="right")
     missed: Counter[str] = Counter()
-    for one in document["nodes"]:
-        for owner in one["report"]["hints"]["owners"] if one["report"] else ():
+    for member in document["nodes"]:
+        for owner in member["report"]["hints"]["owners"] if member["report"] else ():
             missed[owner["owner"]] += owner["hints"]
-    moves = {one["node"]: one for one in document["moves"]["nodes"]} if document["moves"]["running"] else {}
+    moves = (
+        {progress["node"]: progress for progress in document["moves"]["nodes"]}
+        if document["moves"]["running"]
+        else {}
+    )
     nodes = [
-        _NodeRow(one, one["report"] or {}, missed[one["node"]], moves.get(one["node"]))
-        for one in document["nodes"]
+        _NodeRow(member, member["report"] or {}, missed[member["node"]], moves.get(member["node"]))
+        for member in document["nodes"]
     ]
     for whole in order.sorted(nodes):
-        for name, one in tables.with_processes([whole.about], wide=wide):
-            node = whole if one is whole.about else _NodeRow(one, one["report"] or {}, None, None)
+        for name, member in tables.with_processes([whole.about], wide=wide):
+            node = whole if member is whole.about else _NodeRow(member, member["report"] or {}, None, None)
             values = [(column, _value(column, node)) for column in _COLUMNS[1:]]
             rows.add_row(name, *("-" if value is None else column.shown(value) for column, value in values))
     return rows
@@ -229,7 +236,7 @@ def curves(history: Document, levels: str = _LEVELS) -> list[RenderableType]:
     """The last hour as lines of text: requests, p99, and events."""
     requests = history["per_second"]
     known = len(requests) - next(
-        (step for step, one in enumerate(requests) if one is not None), len(requests)
+        (step for step, rate in enumerate(requests) if rate is not None), len(requests)
     )
     steps = next((steps for steps in _SPANS if known <= steps), len(requests))
     parts: list[RenderableType] = []
@@ -238,24 +245,26 @@ def curves(history: Document, levels: str = _LEVELS) -> list[RenderableType]:
         ("p99", history["p99_ms"], _milliseconds),
         ("failed", history["failed"], "{:,.0f}".format),
     ):
-        found = values[-steps:]
-        most = max((one for one in found if one is not None), default=0)
+        recent = values[-steps:]
+        most = max((value for value in recent if value is not None), default=0)
         if most or name == "requests/s":
-            curve = _curve(found, most or 1, levels)
+            curve = _curve(recent, most or 1, levels)
             parts.append(Text.assemble(f"{name:<15}", (curve, "cyan"), f" up to {shown(most)}"))
     since_ms = history["time_ms"] - steps * history["step_ms"]
-    marks = [one for one in history["marks"] if one["time_ms"] >= since_ms and one["kind"] in _MARKS]
-    told = [
-        f"{datetime.fromtimestamp(one['time_ms'] / 1000):%H:%M} {_MARKS[one['kind']].format(one['name'])}"
-        for one in marks[-_MARKS_SHOWN:]
+    marks = [mark for mark in history["marks"] if mark["time_ms"] >= since_ms and mark["kind"] in _MARKS]
+    events = [
+        f"{datetime.fromtimestamp(mark['time_ms'] / 1000):%H:%M} {_MARKS[mark['kind']].format(mark['name'])}"
+        for mark in marks[-_MARKS_SHOWN:]
     ]
-    return [*parts, Text(f"{_SPANS.get(steps, 'last hour'):<15}{', '.join(told)}\n", style="dim")]
+    return [*parts, Text(f"{_SPANS.get(steps, 'last hour'):<15}{', '.join(events)}\n", style="dim")]
 
 
 def _curve(values: Sequence[float | None], most: float, levels: str) -> str:
     """A sparkline. Each character shows the greatest value of its interval, and is blank without one."""
     each, last = -(-len(values) // _CURVE_CHARACTERS), len(levels) - 1
-    parts = [[one for one in values[at : at + each] if one is not None] for at in range(0, len(values), each)]
+    parts = [
+        [value for value in values[at : at + each] if value is not None] for at in range(0, len(values), each)
+    ]
     return "".join(levels[min(last, int(len(levels) * max(part) / most))] if part else " " for part in parts)
 
 

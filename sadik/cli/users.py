@@ -1,4 +1,4 @@
-"""``sadik user``: manages users and their rights on buckets."""
+"""``sadik user``: manages users and their permissions on buckets."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def user() -> None:
 
 
 def _rights_options(function: _Decorated) -> _Decorated:
-    """Add the options for rights and limits, which ``add`` and ``set`` share."""
+    """Add the options for permissions and limits, which ``add`` and ``set`` share."""
     for name, setting in reversed(LIMITS.items()):
         flag = f"--{name.removesuffix('_max').replace('_', '-')}"
         text = f"{setting.help} '{NO_LIMIT}' removes it."
@@ -133,7 +133,7 @@ def change(
 ) -> None:
     if new_password and password_file:
         raise click.UsageError("--new-password does not go with --password-file")
-    given = {name: one for name, one in rights.items() if one not in ((), None)}
+    given = {name: value for name, value in rights.items() if value not in ((), None)}
     if not (given or password_file or new_token or new_password):
         raise click.UsageError("say what is to change")
     _post_user(
@@ -163,22 +163,22 @@ def _post_user(
     action: str,
     name: str,
     password_file: str | None,
-    order: Document,
+    request: Document,
     rights: dict[str, Any],
 ) -> None:
     if password_file is not None:
         try:
-            order["password"] = read_secret(password_file).decode()
+            request["password"] = read_secret(password_file).decode()
         except InvalidRequest as error:
             raise click.UsageError(f"--password-file {error}") from None
         except UnicodeDecodeError:
             raise click.UsageError("the file of --password-file is not UTF-8 text") from None
     for what, given in rights.items():
         if what in _LEVELS:
-            order[what] = [quote(os.fsencode(pattern), safe="*") for pattern in given if pattern]
+            request[what] = [quote(os.fsencode(pattern), safe="*") for pattern in given if pattern]
         elif given is not None:
-            order[what] = given or None
-    document = session.remote.post("/v1/users", {"action": action, "name": name, **order})
+            request[what] = given or None
+    document = session.remote.post("/v1/users", {"action": action, "name": name, **request})
     new = [f"{what}: {document[what]}" for what in ("password", "token") if what in document]
     session.show(document, _table([document]), *map(Text, new))
     if new:
@@ -186,12 +186,12 @@ def _post_user(
 
 
 def _table(users: list[Document]) -> Any:
-    limits = [name for name in LIMITS if any(one.get(name) for one in users)]
+    limits = [name for name in LIMITS if any(account.get(name) for account in users)]
     rows = tables.table("user", *_LEVELS, "token", *(_HEADS[name] for name in limits))
-    for one in users:
-        patterns = [", ".join(map(_pattern, one.get(level) or ())) for level in _LEVELS]
-        used = [_used(one, name) for name in limits]
-        rows.add_row(one["name"], *patterns, "yes" if one.get("has_token") else "", *used)
+    for account in users:
+        patterns = [", ".join(map(_pattern, account.get(level) or ())) for level in _LEVELS]
+        used = [_used(account, name) for name in limits]
+        rows.add_row(account["name"], *patterns, "yes" if account.get("has_token") else "", *used)
     return rows
 
 

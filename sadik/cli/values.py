@@ -1,8 +1,8 @@
-"""``sadik get``, ``put``, ``delete`` and ``explain``: one key.
+"""``sadik get``, ``put``, ``delete`` and ``explain``: Dynamo's interface for a single key.
 
-The answer of a write is the context that the next one gives back with ``--context``; it stands alone on
-standard output, so that a shell can keep it. A write without context replaces nothing: existing values stay
-beside it as siblings.
+A write prints its causal context, which the next write passes back with ``--context``. The context is the
+only text on standard output, so that a shell can capture it. A write without a context replaces nothing: it
+becomes a sibling of the existing values.
 """
 
 from __future__ import annotations
@@ -238,8 +238,8 @@ def _show_collection(session: CliSession, key: str, problem: Document, file: str
         if session.as_json:
             session.show(document)
             return
-        found = document["fields"].items() if "fields" in document else document.get("members")
-        lines += map(_line, document["elements"] if found is None else found)
+        elements = document["fields"].items() if "fields" in document else document.get("members")
+        lines += map(_line, document["elements"] if elements is None else elements)
         query["cursor"] = document["cursor"]
     _write_output(b"".join(lines), file)
     session.note(f"{quoted(key)} is a {problem['holds']} of {counted(document['size'], 'element')}", "dim")
@@ -274,14 +274,14 @@ def _write(
     answer = session.remote.ask(
         method, path, query=_query_of(numbers), headers=fields, body=body, timeout_s=_http_timeout_s(numbers)
     )
-    given = session.remote.context_of(answer)
+    new_context = session.remote.context_of(answer)
     if session.as_json:
-        session.show({"context": given})
-    elif given:
+        session.show({"context": new_context})
+    elif new_context:
         if session.is_read_by_people:
             session.note("done. To replace this version, give the next write this --context:", style="dim")
-        print(given)
-    return bool(given)
+        print(new_context)
+    return bool(new_context)
 
 
 def _context_advice(bucket: str, key: str) -> str:
@@ -309,8 +309,8 @@ def _query_of(numbers: dict[str, int | None]) -> dict[str, int]:
 
 def _http_timeout_s(numbers: dict[str, int | None]) -> float | None:
     """The HTTP timeout. It exceeds the node's own deadline, so the node's error arrives."""
-    asked = numbers.get("timeout_ms")
-    return None if asked is None else asked / 1000 + _GRACE_S
+    timeout_ms = numbers.get("timeout_ms")
+    return None if timeout_ms is None else timeout_ms / 1000 + _GRACE_S
 
 
 def _content(file: str) -> bytes:

@@ -10,11 +10,11 @@ A line is one key, or a part of a collection::
     {"bucket":"0","key":"jobs","list":{"02019b4f2c8a000000e3a1f07c":"resize 17"}}
     {"encoding":"base64","bucket":"MA==","key":"/wA=","value":"DQo="}
 
-If a name or value is not UTF-8, all names and values of its line are base64. A counter is its number, as for
-GET. An imported line replaces the values of its key, and adds elements to a collection. So an import may be
-repeated. The elements of a list stand under their positions, in hexadecimal digits. So do the records of a
-stream: each entry as an array of its fields and values, and the state of its consumer groups as arrays of
-numbers.
+If a name or value is not UTF-8, all names and values of its line are base64. A counter is written as its
+number, as GET returns it. An imported line replaces the values of its key, or adds elements to a collection,
+so an import is idempotent. The elements of a list are keyed by their positions, in hexadecimal. So are the
+records of a stream: each entry is an array of its fields and values, and the state of its consumer groups is
+stored as arrays of numbers.
 
 Other programs may write a whole list as an array, and the ids of a stream as Redis does::
 
@@ -105,7 +105,7 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
             raise InvalidRequest("with encoding base64 all names and values are base64") from None
 
     def check(self, now_ms: int) -> None:
-        """Raise InvalidRequest if the members do not go together."""
+        """Raise InvalidRequest if the fields of the line are inconsistent."""
         parts = (self.value, self.siblings, self.set, self.hash, self.sorted_set, self.elements, self.stream)
         if parts.count(None) != len(parts) - 1:
             raise InvalidRequest(
@@ -117,8 +117,8 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
             if self.siblings is not None:
                 raise InvalidRequest("each of the siblings has an expires_at_ms of its own")
             _check_expiry(self.expires_at_ms, now_ms)
-        for one in self.siblings or ():
-            _check_expiry(one.expires_at_ms, now_ms)
+        for sibling in self.siblings or ():
+            _check_expiry(sibling.expires_at_ms, now_ms)
         for name in self.fields_expire_at_ms:
             if name not in (self.hash or ()):
                 raise InvalidRequest("fields_expire_at_ms names only fields of the hash in its line")
@@ -163,9 +163,9 @@ class ExportLine(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     def _entry(self, name: str, fields: EntryFields) -> tuple[bytes, bytes]:
         texts = fields if isinstance(fields, list) else [*chain(*fields.items())]
         value = resp.bulk_array([*map(self.raw, texts)])
-        if (found := _ENTRY_ID.fullmatch(name)) is None:
+        if (entry_id := _ENTRY_ID.fullmatch(name)) is None:
             return _position(name), value
-        time_ms, sequence = int(found[1]), int(found[2] or 0)
+        time_ms, sequence = int(entry_id[1]), int(entry_id[2] or 0)
         if not 0 < max(time_ms, sequence) < 1 << 64:
             raise InvalidRequest(f"the id {name} must be above 0-0, with two numbers of 64 bits")
         if not texts or len(texts) % 2:
@@ -182,7 +182,7 @@ class StringLine(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 def strings_in(body: bytes) -> list[StringLine]:
-    """The lines of a body if each is a ``StringLine``; otherwise none."""
+    """Decode a body whose lines are all ``StringLine``. Returns an empty list for any other body."""
     try:
         return msgspec.json.Decoder(StringLine).decode_lines(body)
     except DECODE_ERRORS:
@@ -251,8 +251,8 @@ def check_elements(
     bucket: bytes, key: bytes, names: Iterable[bytes], values: Iterable[bytes], value_bytes_max: int
 ) -> None:
     """Raise ``LimitReached`` if the name or the value of an element is too long."""
-    room = min(ELEMENT_BYTES_MAX, NAME_BYTES_MAX - 4 - len(bucket) - len(key))
-    check_length("the name of an element", max(names, key=len, default=b""), room)
+    name_bytes_max = min(ELEMENT_BYTES_MAX, NAME_BYTES_MAX - 4 - len(bucket) - len(key))
+    check_length("the name of an element", max(names, key=len, default=b""), name_bytes_max)
     check_length("a value", max(values, key=len, default=b""), value_bytes_max)
 
 

@@ -1,8 +1,9 @@
-"""Writes JSON Lines (``line_format.py``) into a bucket, so that each key gets its new state or keeps its old.
+"""Imports JSON Lines (``line_format.py``) into a bucket, for ``POST /v1/lines``.
 
-Consecutive lines of one collection form a single write, which starts only after all of them have been
-validated. A collection that is too large for one commit is parsed a second time, and sent to its coordinator
-page by page (``commands/keyspace/imports.py``). The node finishes that even if the client disconnects.
+The aim is that each key either gets its new state or keeps its old one. Consecutive lines of one collection
+form a single write, which starts only after all of them have been validated. A collection that is too large
+for one commit is parsed a second time, and sent to its coordinator page by page
+(``commands/keyspace/imports.py``). The node finishes that even if the client disconnects.
 """
 
 from __future__ import annotations
@@ -325,7 +326,8 @@ class _Import:
             if step.is_first:
                 raise _line_error(collection.first, error) from None
             if _is_out_of_memory(error) and collection.replaces and not step.cleared_at:
-                # A retry cannot complete this new key. After other errors a retry may have done so already.
+                # Delete the partial new key, which a retry cannot complete. After other errors the key is
+                # kept, because a retry may already have completed it.
                 await self._importer.run(self._bucket, [[b"DEL", key]])
             partly = "; some elements of the key may have been written"
             raise _line_error(collection.first, error, partly, outcome="unknown") from None

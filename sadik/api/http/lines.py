@@ -1,4 +1,8 @@
-"""Exports a bucket as JSON Lines (``line_format.py``)."""
+"""Exports a bucket as JSON Lines (``line_format.py``), one page per ``GET /v1/lines``.
+
+A page starts at a ``cursor``, which is a position in the bucket's key order. If the previous page ended
+inside a large collection, ``within`` says where in that collection to resume.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ class _ScannedPage(NamedTuple):
 
 
 class Lines:
-    """Reads the lines of an export, and holds the ``importer``, whose class describes the arguments."""
+    """Reads the pages of an export, and holds the ``importer``. See ``LineImporter`` for arguments."""
 
     def __init__(
         self,
@@ -92,11 +96,12 @@ class Lines:
         """Some lines, and the ``cursor`` and ``within`` of the next part. At the end they are 0 and empty.
 
         Args:
-            within: The digest and kind of a collection at the cursor, and the place in it at which to go on.
+            within: The digest and kind of the collection at the cursor, followed by the position at which to
+                resume it. If None, a page never ends inside a collection.
 
         Raises:
-            SadikError: A key could not be read, or a conversion has taken the keys away. No key is skipped in
-                silence.
+            SadikError: A key could not be read, or a conversion has moved the keys. No key is silently
+                skipped.
         """
         order, page = self.key_order(bucket), await self._page(bucket, cursor, within)
         if self.key_order(bucket) != order or self._buckets.get(bucket).stops_reads:
@@ -104,7 +109,7 @@ class Lines:
         return page
 
     def key_order(self, bucket: bytes) -> str:
-        """A tag that is the same for all pages of an export, unless a conversion has made its cursor void."""
+        """A tag that is the same for all pages of an export, unless a conversion invalidates the cursor."""
         return self._buckets.key_order(bucket)[:8].hex()
 
     async def _page(self, bucket: bytes, cursor: int, within: bytes | None) -> tuple[bytes, int, bytes]:
@@ -134,17 +139,17 @@ class Lines:
                 if within and record.digest < within[: len(record.digest)]:
                     continue
                 if record.kind:
-                    own = record.digest + bytes((record.kind,))
-                    after = within and (within[len(own) :] if within.startswith(own) else b"")
+                    prefix = record.digest + bytes((record.kind,))
+                    after = within and (within[len(prefix) :] if within.startswith(prefix) else b"")
                     page = None if after else first_pages.get(record.key)
-                    found, reached = await self._collection_lines(record, page, after)
+                    key_lines, reached = await self._collection_lines(record, page, after)
                     if reached:
-                        return b"".join(lines + found), self._cursor_of(record), own + reached
+                        return b"".join(lines + key_lines), self._cursor_of(record), prefix + reached
                 else:
                     values = record.siblings()
-                    found = [_line(record, _values, values)] if values else []
-                lines += found
-                size += sum(map(len, found))
+                    key_lines = [_line(record, _values, values)] if values else []
+                lines += key_lines
+                size += sum(map(len, key_lines))
             # Let other requests run.
             await asyncio.sleep(0)
         return b"".join(lines), following, b""
@@ -164,13 +169,15 @@ class Lines:
         Sizes are not known in advance and each reply may have 2 MiB, so batches begin small and double.
         """
         wanted = [record for record in records if record.kind >= typed.LIST]
-        found: dict[bytes, Entries] = {}
+        first_entries: dict[bytes, Entries] = {}
         size = 0
-        while size < _ENTRIES_BYTES and (batch := wanted[len(found) :][: min(len(found) + 1, _ENTRIES_KEYS)]):
+        while size < _ENTRIES_BYTES and (
+            batch := wanted[len(first_entries) :][: min(len(first_entries) + 1, _ENTRIES_KEYS)]
+        ):
             for record, entries in zip(batch, await self._values.entries_after(batch, b""), strict=True):
-                found[record.key] = entries
+                first_entries[record.key] = entries
                 size += sum(map(len, entries.words))
-        return found
+        return first_entries
 
     async def _scan(
         self, bucket: bytes, records: Sequence[Record], cursor: bytes, count: int
@@ -207,7 +214,7 @@ class Lines:
     async def _elements(
         self, record: Record, page: _ScannedPage | Entries | None, after: bytes
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-        """Each line of a collection, with the place after it. The first page may have been read."""
+        """Yield each line of a collection with its resume position. ``page`` is a prefetched first page."""
         kind, expires_at_ms = record.kind, record.expires_at_ms
         if kind >= typed.LIST:
             assert not isinstance(page, _ScannedPage)
@@ -297,6 +304,6 @@ def _collection(
         times = dict(zip(items[::2], expiries, strict=False))
         fields["fields_expire_at_ms"] = {text(name): at_ms for name, at_ms in times.items() if at_ms >= 0}
         return {
-            "hash": {text(name): text(one) for name, one in pairs if times.get(name) != _MISSING_FIELD}
+            "hash": {text(name): text(value) for name, value in pairs if times.get(name) != _MISSING_FIELD}
         } | fields
     return {"sorted_set": {text(name): score_of(score) for name, score in pairs}} | fields

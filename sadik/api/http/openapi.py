@@ -51,7 +51,7 @@ def encoded(limits: HttpLimits) -> bytes:
 
 def document(limits: HttpLimits) -> Json:
     """The whole document, ready to be encoded."""
-    found: Json = {
+    specification: Json = {
         "openapi": "3.1.0",
         "info": {
             "title": "Sadik",
@@ -121,8 +121,8 @@ def document(limits: HttpLimits) -> Json:
             },
         },
     }
-    openapi_users.add_refusals(found)
-    return found
+    openapi_users.add_refusals(specification)
+    return specification
 
 
 def _value(limits: HttpLimits) -> Json:
@@ -254,7 +254,7 @@ def _bucket() -> Json:
             "summary": "Remove a bucket with its keys and properties",
             "description": "Most nodes must be up. A later write makes the bucket anew.",
             "responses": {
-                **{code: one for code, one in removal.items() if code != "200"},
+                **{code: response for code, response in removal.items() if code != "200"},
                 "204": {"description": "The bucket is removed."},
             },
         },
@@ -270,7 +270,7 @@ def _conversion() -> Json:
             "summary": "Call off the conversion of a bucket",
             "description": "This works until the keys are copied. The request that began it gets an error.",
             "responses": {
-                **{code: one for code, one in errors.items() if code != "200"},
+                **{code: response for code, response in errors.items() if code != "200"},
                 "204": {"description": "The bucket stays as it was."},
             },
         },

@@ -1,4 +1,4 @@
-"""Users and rights in the OpenAPI document."""
+"""Users and permissions in the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def paths() -> Json:
     summary = "Users and what they may do"
     read: Json = {"summary": summary, "responses": responses(summary, "Users", "400", "401", "405", "500")}
     errors = ("400", "401", "405", "409", "422", "500", "503", "507", *BODY_ERRORS)
-    order: Json = {
+    post: Json = {
         "operationId": "orderUser",
         "summary": "Add, change or remove a user",
         "description": "What `set` leaves out stays as it is. A password or token that the node has drawn "
@@ -22,16 +22,16 @@ def paths() -> Json:
         "requestBody": {"content": {JSON: {"schema": reference("UserOrder")}}},
         "responses": responses("The user as they are now.", "User", *errors),
     }
-    return {Route.USERS.template: {**get_and_head("readUsers", read), "post": order}}
+    return {Route.USERS.template: {**get_and_head("readUsers", read), "post": post}}
 
 
 def add_refusals(document: Json) -> None:
-    """Add the answers to users who lack the right that a method asks for, or who have reached a limit."""
+    """Add the 403 response for a missing permission, and the 429 response for an exceeded limit."""
     paths = cast("dict[str, dict[str, dict[str, Json]]]", document["paths"])
     for route in Route:
         operations = paths[route.template]
-        for method, right in route.methods.items():
-            if right.level > Level.NONE:
+        for method, permission in route.methods.items():
+            if permission.level > Level.NONE:
                 operations[method.lower()]["responses"].update(problems("403"))
             if route in OF_DATA:
                 operations[method.lower()]["responses"].update(problems("429"))
