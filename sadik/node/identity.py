@@ -1,7 +1,8 @@
-"""The identity record: the facts of a data directory that never change. Every start checks them.
+"""The identity record: the immutable metadata of a data directory, which every start verifies.
 
-A node must not start on another cluster's or another node's directory, nor with another partition count or
-hash: its records would be unreachable or, worse, would be taken for its own.
+A node must not start on the directory of another cluster or another node, nor with another partition count or
+hash function. Records would be unreachable or, worse, the node would take foreign records for its own. To
+*found* a cluster is to create a new one, with this node as its first member.
 
 The engine's directory has a copy of the record. If one of the two is lost, the next start restores it, or
 reports the loss.
@@ -43,13 +44,13 @@ CLUSTER_PREFIX = b"cluster:"
 """The name prefix of the system values that hold members and layout."""
 FILE_NAME = "BIRTH"
 FROM_BACKUP = "FROM-BACKUP"
-"""This file marks a directory of a backup. The directory may lack later promises of its node."""
+"""This file marks a directory from a backup, which may lack election promises that its node made later."""
 _SLOTS = "+slots"
 HASH = DEFAULT_LABEL
 HASH_WITH_SLOTS = HASH + _SLOTS
-"""The hash of a cluster whose numbered databases begin with the property ``slots``.
+"""The hash label of a cluster whose numbered databases start with the property ``slots``.
 
-Versions without slots do not know this hash. So they refuse the cluster and its directories.
+Versions without slots do not know this label, so they reject the cluster and its directories.
 """
 _FEATURES = "+features="
 ALL_FEATURES = (
@@ -62,22 +63,22 @@ ALL_FEATURES = (
     "strong-consistency",
     "transactions",
 )
-"""The features of ``sadik-node``. Any other set is appended to the hash, which earlier versions refuse."""
+"""The features of ``sadik-node``. Any other set is appended to the hash label, so old versions reject it."""
 _IGNORED_NAMES = (FILE_NAME, "LOCK", "lost+found", ".DS_Store")
 """Names that an empty directory may have; systems put the last two there."""
 
 
 class IdentityRecord(msgspec.Struct, frozen=True):
-    """Facts that never change in the life of a data directory.
+    """The metadata of a data directory that never changes.
 
     Attributes:
-        cluster_id: 32 hex digits, drawn when the cluster was founded.
-        partitions: Q, how many parts the token space has; a power of two.
-        hash: The label of the hash of addresses, then ``+slots`` if ``has_slots``, then the ``features``.
-        directory: 16 hex digits, drawn with the record: tells this directory from any other of the same node.
-        founder: The cluster was founded here, so its first layout is made here.
-        await_layout: The first layout has no nodes until the first commit, after a restart too.
-        is_copied: The engine has its directory, with a copy of this record.
+        cluster_id: 32 random hex digits, drawn when the cluster was founded.
+        partitions: Q, the number of partitions of the ring; a power of two.
+        hash: The label of the key hash function, then ``+slots`` if ``has_slots``, then the ``features``.
+        directory: 16 random hex digits, which distinguish this directory from any other of the same node.
+        founder: The cluster was founded here, so this node creates its first layout.
+        await_layout: The first layout has no nodes until the first commit, even after a restart.
+        is_copied: The engine's directory exists, and has a copy of this record.
     """
 
     format: int
@@ -111,11 +112,11 @@ class IdentityRecord(msgspec.Struct, frozen=True):
 
     @property
     def directory_id(self) -> int:
-        """``directory`` as a uint64; a record without one takes a digest of its cluster, node and time."""
+        """``directory`` as a uint64. A record without one uses a digest of its cluster, node and time."""
         if self.directory:
             return int(self.directory, 16)
-        facts = f"{self.cluster_id} {self.node_id} {self.created_ms}"
-        return int.from_bytes(BLAKE3.digest(facts.encode())[:8], "big")
+        identity_text = f"{self.cluster_id} {self.node_id} {self.created_ms}"
+        return int.from_bytes(BLAKE3.digest(identity_text.encode())[:8], "big")
 
     def for_handshake(self, actor: int) -> Identity:
         """The identity with which one run of the node introduces itself in handshakes."""
@@ -161,13 +162,13 @@ def read_or_found(
 ) -> IdentityRecord:
     """Read a directory's identity record. In an empty directory, found a cluster of one node.
 
-    Arguments that are None take what the record says; others must agree with it.
+    Arguments that are None take their value from the record. All others must match it.
 
     Args:
-        fresh: The record for an empty directory, in place of founding a cluster.
+        fresh: The record for an empty directory, instead of founding a cluster.
     Raises:
-        WrongFormat: A newer format, a directory that is not Sadik's, or a fact that does not match.
-        StorageFull: No room for the record of an empty directory.
+        WrongFormat: A newer format, a directory that is not Sadik's, or an argument that does not match.
+        StorageFull: There is no disk space for the record of an empty directory.
     """
     record = read(
         files,
@@ -233,7 +234,7 @@ def read(
             f"{directory} belongs to one process of node {node_of(record.node_id)}: give --data with the "
             "directory around it"
         )
-    for fact, wanted, actual in (
+    for option, wanted, actual in (
         ("cluster", cluster, record.cluster),
         ("node-id", node_id, record.node_id),
         ("partitions", partitions, record.partitions),
@@ -242,7 +243,7 @@ def read(
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
-                f"{directory} was born with {fact} {actual!r}; it cannot be started with {wanted!r}"
+                f"{directory} was born with {option} {actual!r}; it cannot be started with {wanted!r}"
             )
     _check_hash(record, parts, f"{directory} cannot be started: it was born with")
     return record
@@ -265,7 +266,10 @@ def _check_hash(record: IdentityRecord, parts: Parts, who_has: str) -> None:
 
 
 def _read_either(files: Files, directory: str, parts: Parts) -> IdentityRecord | None:
-    """The record, or its copy where it is missing or damaged; None without both. Raises WrongFormat."""
+    """Read the record, or restore it from its copy if it is missing or damaged; None if neither exists.
+
+    Raises ``WrongFormat`` if the record is damaged and has no copy.
+    """
     path = f"{directory}/{FILE_NAME}"
     if not files.exists(path):
         refusal = None
@@ -294,18 +298,18 @@ def _read_copy(files: Files, directory: str, engine: str) -> IdentityRecord | No
 
 def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
     """Refuse a data directory whose engine directory is missing, or belongs to another node."""
-    place = f"{directory}/{record.engine}"
+    path = f"{directory}/{record.engine}"
     copy = _read_copy(files, directory, record.engine)
     if copy is not None and copy.directory_id != record.directory_id:
         raise WrongFormat(
-            f"{place} is of node {copy.node_id!r}, another directory's: bring back the right one"
+            f"{path} is of node {copy.node_id!r}, another directory's: bring back the right one"
         )
-    whole, _, part = directory.rstrip("/").rpartition("/")
-    if part == record.engine and whole and files.exists(f"{whole}/{FILE_NAME}"):
-        raise WrongFormat(f"{directory} is a part of a node's directory: give --data {whole}")
-    if record.is_copied and not (files.exists(place) and set(files.names(place)) - {"LOCK"}):
+    parent, _, last_name = directory.rstrip("/").rpartition("/")
+    if last_name == record.engine and parent and files.exists(f"{parent}/{FILE_NAME}"):
+        raise WrongFormat(f"{directory} is a part of a node's directory: give --data {parent}")
+    if record.is_copied and not (files.exists(path) and set(files.names(path)) - {"LOCK"}):
         raise WrongFormat(
-            f"{place} is missing or empty, and has held this node's data. Bring it back from a copy; or, if "
+            f"{path} is missing or empty, and has held this node's data. Bring it back from a copy; or, if "
             f"other nodes have the data, move {directory} away and start with --node-id {record.node_id} and "
             "a seed node: they fill an empty directory"
         )
@@ -313,12 +317,12 @@ def _check_engine(files: Files, directory: str, record: IdentityRecord) -> None:
 
 def copy_to_engine(files: Files, directory: str, record: IdentityRecord) -> None:
     """Copy the record into the engine's directory. If the disk is full, a later start does it."""
-    place = f"{directory}/{record.engine}"
-    if not files.exists(place) or (record.is_copied and _read_copy(files, directory, record.engine)):
+    path = f"{directory}/{record.engine}"
+    if not files.exists(path) or (record.is_copied and _read_copy(files, directory, record.engine)):
         return
     record = msgspec.structs.replace(record, is_copied=True)
     with suppress(StorageFull):
-        write(files, place, record)
+        write(files, path, record)
         write(files, directory, record)
 
 
@@ -384,25 +388,25 @@ def joined(
     parts: Parts = INSTALLED,
     features: Sequence[str] = ALL_FEATURES,
 ) -> IdentityRecord:
-    """An identity record for a node that joins the cluster of its seeds.
+    """Build the identity record of a node that joins the cluster of its seeds.
 
     Args:
-        record: Made by ``found``, not written yet.
-        wanted_cluster, wanted_partitions, wanted_hash: As the operator has set them, None where not.
+        record: The result of ``found``, not written yet.
+        wanted_cluster, wanted_partitions, wanted_hash: The operator's settings; None if not set.
     Raises:
-        WrongFormat: The cluster differs from what the operator has set, or its hash is not installed.
+        WrongFormat: The cluster differs from the operator's settings, or its hash is not installed.
     """
     record = msgspec.structs.replace(
         record, cluster=cluster, cluster_id=cluster_id, partitions=partitions, hash=hash, founder=False
     )
-    for fact, wanted, actual in (
+    for option, wanted, actual in (
         ("name", wanted_cluster, cluster),
         ("partitions", wanted_partitions, partitions),
         ("hash", wanted_hash, name_in(record.hash_label)),
     ):
         if wanted is not None and wanted != actual:
             raise WrongFormat(
-                f"the cluster of the seeds has {fact} {actual!r}; a node cannot join it with {wanted!r}"
+                f"the cluster of the seeds has {option} {actual!r}; a node cannot join it with {wanted!r}"
             )
     check_partitions(partitions)
     _check_features(record, features, "the cluster of the seeds")
@@ -411,12 +415,12 @@ def joined(
 
 
 def check_absence(away_ms: int, horizon_ms: int, directory: str) -> None:
-    """Refuse a node that was down for longer than tombstones last, because it would revive deleted data.
+    """Reject a node that was down for longer than tombstones last, because it would resurrect deleted data.
 
     Args:
-        away_ms: How long it was not running while other nodes may have been (``members.bootstrap.away_ms``).
+        away_ms: How long it was down while other nodes may have been running (``members.bootstrap.away_ms``).
     Raises:
-        WrongFormat: It was away longer than ``horizon_ms``. Nothing was changed.
+        WrongFormat: It was down for longer than ``horizon_ms``. Nothing was changed.
     """
     if away_ms > horizon_ms:
         away_h, horizon_h = away_ms // 3_600_000, horizon_ms // 3_600_000
@@ -483,7 +487,7 @@ def stored_cluster_state(engine: Engine) -> dict[str, bytes]:
 
 
 def check_away(engine: Engine, identity: IdentityRecord, clock: Clock, config: NodeConfig) -> None:
-    """Refuse a directory that was out of use for longer than deletes are remembered, or cannot tell."""
+    """Reject a directory that was unused for longer than tombstones last, or whose state is unreadable."""
     try:
         stored = stored_cluster_state(engine)
     except CorruptRecord as error:
