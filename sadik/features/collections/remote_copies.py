@@ -62,7 +62,7 @@ class SentFingerprints:
     """The fingerprints that have come with forwarded commands (``features/transactions/fingerprints.py``).
 
     Attributes:
-        layout: ``Layout.mark`` of the layout in which the sender was a replica of the keys.
+        layout: ``Routes.tag`` of the view in which the sender read its copies, as a replica of the keys.
     """
 
     def __init__(self, node: NodeId, layout: int, fingerprints: Sequence[KeyFingerprint]) -> None:
