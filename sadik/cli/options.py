@@ -217,7 +217,7 @@ def _options_under(heading: str) -> Mapping[str, Setting]:
         for setting in SETTINGS.values()
         if setting.component and heading in (setting.component, setting.group.lower())
     ]
-    return {setting.name: setting for setting in own} | {one.field: one for one in own}
+    return {setting.name: setting for setting in own} | {setting.field: setting for setting in own}
 
 
 def _value(option: Setting, raw: object, origin: str) -> object:

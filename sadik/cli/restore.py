@@ -84,7 +84,9 @@ class RestoreRun:
             return ["with --all, keys that were deleted after the backup may come back"]
         warnings: list[str] = []
         is_first = True
-        nodes = [(self.remotes[0], route) for route in self.relayed] or [(one, {}) for one in self.remotes]
+        nodes = [(self.remotes[0], route) for route in self.relayed] or [
+            (remote, {}) for remote in self.remotes
+        ]
         for remote, relayed in nodes:
             try:
                 answer = remote.parsed(

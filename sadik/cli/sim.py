@@ -257,7 +257,7 @@ def replay(
         print()
     result = run_plan(plan, None if as_json else tell, record=record is not None)
     if history is not None:
-        records = (one for one in result.history.records() if not isinstance(one, Message | Holding))
+        records = (event for event in result.history.records() if not isinstance(event, Message | Holding))
         write_file("--history", history, b"".join(map(encode_line, records)))
     if record is not None:
         write_file("--record", record, encode_run(result.history))

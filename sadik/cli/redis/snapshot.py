@@ -61,8 +61,10 @@ class RdbSnapshot:
                 if isinstance(entry, RdbKey) or reader.offset != self._size:
                     yield entry
         except UnreadableRdbError as error:
-            place = f", in key {preview(error.place[1])} of database {error.place[0]}" if error.place else ""
-            raise InvalidRequest(f"the RDB file cannot be read {error}{place}") from None
+            location = (
+                f", in key {preview(error.place[1])} of database {error.place[0]}" if error.place else ""
+            )
+            raise InvalidRequest(f"the RDB file cannot be read {error}{location}") from None
 
     def _has_right_checksum(self, file: IO[bytes]) -> bool:
         """Whether the file's CRC is right. Data that is followed by its own CRC has the CRC 0."""
