@@ -1,7 +1,8 @@
-"""Checks of public arguments, for mistakes that Python would accept in silence.
+"""Validates public arguments, to catch mistakes that Python would silently accept.
 
-Python iterates over a string as over a list, and text without a UTF-8 form fails only deep inside. Public
-functions that take a collection, or text as bytes, check it here.
+Python iterates over a string as it does over a list, and text that cannot be encoded as UTF-8 would fail only
+deep inside a call. Public functions that take a collection, or text as bytes, therefore check the argument
+here.
 """
 
 from __future__ import annotations

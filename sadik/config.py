@@ -66,7 +66,7 @@ SyncMode = Literal["always", "interval", "never"]
 class RespConfig(Component):
     """The options of the Redis protocol's listener.
 
-    A limit that is reached costs its client a request or the connection, and nobody else anything.
+    A client that reaches a limit loses its request or its connection. Other clients are not affected.
     """
 
     PREFIX: ClassVar[str] = "resp_"
@@ -556,12 +556,12 @@ class LogConfig(Component):
         "info", "choice", "Minimum severity to log.", choices=("debug", "info", "warning", "error")
     )
     process: int = 0
-    """The number that each line gets on a node of several processes; 0 for none."""
+    """The process number added to each log line on a multi-process node; 0 for none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MetricsConfig(Component):
-    """The bounds of the histograms. They are no options, because the figures of all nodes must add up."""
+    """The histogram bounds. They are not options, so that histograms of all nodes can be summed."""
 
     latency_bounds_us: tuple[int, ...] = (
         *(50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000),
@@ -805,9 +805,14 @@ class NodeConfig(Component):
         for address in (self.peer, *self.seed_nodes):
             if address.scheme != TCP:
                 self.parts.transports.check(address.scheme)
-        told = self.advertise
-        if told is not None and (told.scheme, bool(told.path)) != (self.peer.scheme, bool(self.peer.path)):
-            raise InvalidRequest(f"advertise {told} and peer {self.peer} must have the same scheme and form")
+        advertised = self.advertise
+        if advertised is not None and (advertised.scheme, bool(advertised.path)) != (
+            self.peer.scheme,
+            bool(self.peer.path),
+        ):
+            raise InvalidRequest(
+                f"advertise {advertised} and peer {self.peer} must have the same scheme and form"
+            )
 
     def _check_addresses(self) -> None:
         # The address for probes reveals nothing, so it needs no secret.
@@ -829,16 +834,16 @@ class NodeConfig(Component):
             )
         if self.advertise is not None and (self.advertise.is_everywhere or not self.advertise.is_settled):
             raise InvalidRequest(f"advertise {self.advertise} is no address that other nodes can connect to")
-        for name, told in (
+        for name, advertised in (
             ("sentinel", self.resp.sentinel_advertise),
             ("cluster", self.resp.cluster_advertise),
         ):
-            if told is not None and (told.is_everywhere or not told.port):
+            if advertised is not None and (advertised.is_everywhere or not advertised.port):
                 raise InvalidRequest(
-                    f"resp_{name}_advertise {told} is no address that clients can connect to"
+                    f"resp_{name}_advertise {advertised} is no address that clients can connect to"
                 )
-        if (told := self.resp.cluster_advertise) is not None and self.resp.cluster is None:
-            raise InvalidRequest(f"resp_cluster_advertise {told} leads to no port: give --resp-cluster")
+        if (advertised := self.resp.cluster_advertise) is not None and self.resp.cluster is None:
+            raise InvalidRequest(f"resp_cluster_advertise {advertised} leads to no port: give --resp-cluster")
         if self.resp.sentinel_password is not None and self.resp.sentinel is None:
             raise InvalidRequest("resp_sentinel_password_file protects no port: give --resp-sentinel")
 
@@ -850,7 +855,7 @@ class NodeConfig(Component):
         return found | {name: address for name, address in optional.items() if address is not None}
 
     def ipv6_only(self, listener: Address) -> bool:
-        """Whether ``[::]`` leaves the IPv4 port to another listener of this node."""
+        """Whether a ``[::]`` listener must be IPv6-only, because an IPv4 listener has the same port."""
         others = (*self.listeners.values(), self.http.probe)
         return any(
             other is not None and other.port == listener.port != 0 and ":" not in other.host
@@ -917,7 +922,7 @@ def build(values: Mapping[str, Any], available: Parts = INSTALLED) -> NodeConfig
             raise InvalidRequest(f"there is no option {name!r}")
         parts[option.component][option.field] = value
     ports = [getattr(given.get(name), "port", 0) for name in ("http", "peer", "probe", "resp_sentinel")]
-    # A node with an address of its own may have neighbours on its machine, and one of them may need the port.
+    # An explicit address suggests several nodes on one machine, and another may need the default port.
     if not given.keys() & {"resp", "resp_cluster"} and RESP_CLUSTER_DEFAULT.port not in ports:
         parts["resp"] |= {"cluster": RESP_CLUSTER_DEFAULT, "cluster_is_optional": True}
     parts["limits"]["has_collections_bytes"] = "collections_bytes_max" in given

@@ -1,4 +1,4 @@
-"""Decodes text and JSON from outside, and explains decoding errors in plain words."""
+"""Decodes external text and JSON, and rewords decoding errors for users."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def text_of(data: bytes) -> str:
 
 
 def utf8_of(data: bytes) -> bytes:
-    """JSON without a byte order mark, and in UTF-8 where PowerShell has written it in UTF-16."""
+    """Convert JSON to UTF-8 without a byte order mark. PowerShell may have written it in UTF-16."""
     if data[:2] in UTF16_MARKS:
         return data.decode("utf-16", errors="replace").encode()
     return data.removeprefix(codecs.BOM_UTF8)

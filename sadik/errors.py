@@ -39,7 +39,7 @@ class WrongType(InvalidRequest):
 
 
 class ConditionFailed(InvalidRequest):
-    """The condition of a write in an exact bucket does not hold. Nothing was changed."""
+    """A conditional write to a strongly consistent bucket failed its check. Nothing was changed."""
 
     code = "CONDITION"
 
@@ -96,7 +96,7 @@ class Overloaded(Unavailable):
 
 
 class TooManyRequests(Unavailable):
-    """A user or a bucket has reached its limit of requests a second. Nothing was done.
+    """A user or a bucket has reached its limit of requests per second. Nothing was done.
 
     Attributes:
         retry_after_ms: The time until the next request is allowed.
@@ -110,13 +110,13 @@ class TooManyRequests(Unavailable):
 
 
 class ClockError(Unavailable):
-    """A stamp is further ahead of the node's wall clock than ``clock_offset_max_ms`` allows."""
+    """A timestamp is further ahead of the node's wall clock than ``clock_offset_max_ms`` allows."""
 
     code = "CLOCK"
 
 
 class ProtocolError(SadikError):
-    """The peer sent bytes that are not the protocol; the connection cannot go on."""
+    """The peer sent bytes that violate the protocol, so the connection cannot continue."""
 
     code = "ERR"
 
@@ -132,7 +132,7 @@ class StorageError(SadikError):
 
 
 class StorageFull(StorageError):
-    """The storage is full. Writes are rolled back and refused until there is room, and reads go on."""
+    """Storage is full. Writes are rolled back and refused until space is freed; reads continue."""
 
     code = "OOM"
 
@@ -142,7 +142,7 @@ class MemoryFull(StorageFull):
 
 
 class QuotaReached(StorageFull):
-    """A user, or a bucket, holds as many bytes as it may. Nothing was changed; deletes make room."""
+    """A user or a bucket has reached its storage quota. Nothing was changed; deletes free space."""
 
     code = "QUOTA"
 

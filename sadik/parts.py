@@ -1,6 +1,7 @@
-"""Finds the parts that packages plug in: engines, hashes, transports, placements, resolvers and policies.
+"""Finds plug-ins: engines, hashes, transports, placements, resolvers and policies.
 
-A package names each of its parts in an entry point. Sadik's own parts are found in the same way.
+The code calls a plug-in a *part*. A package declares each of its parts as an entry point, and Sadik's
+built-in parts are found in the same way.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ def _entry_points() -> EntryPoints:
 
     groups = (ENGINES, HASHES, TRANSPORTS, PLACEMENTS, RESOLVERS, POLICIES)
     installed = entry_points()
-    return EntryPoints(point for one in groups for point in installed.select(group=one.group))
+    return EntryPoints(point for part_group in groups for point in installed.select(group=part_group.group))
 
 
 def _package(point: EntryPoint) -> str:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 
-def plural(count: int, one: str, several: str = "") -> str:
-    """The word that fits ``count``. Without ``several``, the plural is ``one`` with an s."""
-    return one if count == 1 else several or f"{one}s"
+def plural(count: int, singular: str, several: str = "") -> str:
+    """The form that fits ``count``. Without ``several``, the plural is ``singular`` with an s."""
+    return singular if count == 1 else several or f"{singular}s"
 
 
 def counted(count: int, noun: str) -> str:

@@ -169,7 +169,7 @@ class Address(NamedTuple):
     def is_everywhere(self) -> bool:
         """True for a wildcard host, such as 0.0.0.0.
 
-        A node can listen there, but nobody can connect to it.
+        A node can listen on such an address, but it cannot be connected to.
         """
         ip = _ip(self.host)
         return ip is not None and ip.is_unspecified
@@ -185,9 +185,9 @@ class SchemeAddress(Address):
     _path: str
 
     def __new__(cls, scheme: str, host: str, port: int, path: str = "") -> SchemeAddress:
-        made = super().__new__(cls, host, port)
-        made._scheme, made._path = scheme, path
-        return made
+        address = super().__new__(cls, host, port)
+        address._scheme, address._path = scheme, path
+        return address
 
     @property
     def scheme(self) -> str:
@@ -238,7 +238,7 @@ class Setting:
     """The least number, or the least length of a secret. ``high`` is the greatest."""
     high: int = 0
     choices: tuple[str, ...] = ()
-    """The values of a choice, or words that may stand in place of a number."""
+    """The values of a choice, or words that are accepted instead of a number."""
     pattern: str = ""
     default: Any = None
     name: str = ""
@@ -334,7 +334,7 @@ class Setting:
                 return f"a secret of {self.low} to {self.high} bytes"
 
     def spell(self, value: object) -> str:
-        """A value as an operator writes it: numbers with the largest unit that is exact."""
+        """Format a value as an operator writes it, with the largest unit that divides a number."""
         if type(value) is not int:
             return str(value)
         units = UNITS.get(self.kind, UNITLESS)
@@ -398,7 +398,7 @@ class Component:
 
 
 def settings_of(component: type[Component], attribute: str = "") -> Iterator[Setting]:
-    """The options of one dataclass in order, named; ``attribute`` is its place in ``NodeConfig``."""
+    """Yield a dataclass's named options in order. ``attribute`` is its field in ``NodeConfig``."""
     for item in fields(cast("Any", component)):
         if option := item.metadata.get("setting"):
             name = option.name or f"{component.PREFIX}{item.name}"

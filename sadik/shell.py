@@ -1,4 +1,4 @@
-"""Names and paths in messages, in the form in which a shell passes them to ``sadik``.
+"""Shell-quotes the names and paths in messages that suggest a ``sadik`` command.
 
 A message puts a command between backticks or on a line of its own, and passes each name in it through this
 module. The command line adds its connection options when it prints the message (``cli/session.py``).

@@ -113,8 +113,9 @@ def replacement_of(name: str, stem: str) -> ModuleSpec | None:
     return None
 
 
-# Stand-ins for Cython's decorators, so that a source runs without Cython. The compiler ignores ``no_gc`` in a
-# .pxd file. So the source has it, and imports the real one under TYPE_CHECKING.
+# No-op replacements for Cython's decorators, so that a source runs without Cython. The compiler ignores
+# ``no_gc`` in a .pxd file, so the .py source carries that decorator, and imports the real one under
+# TYPE_CHECKING.
 
 
 def cclass(decorated: _Class) -> _Class:

@@ -1,4 +1,4 @@
-"""Makes the workload that a word names: one of YCSB, an application, a command, or a log of MONITOR."""
+"""Builds a setting's workload from its name: YCSB, an application, a command or a MONITOR log."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ def is_used(field: str, text: str) -> bool:
 
 
 class CommandTemplate:
-    """Sends commands with a drawn key for ``__key__``, and random bytes for ``__data__``.
+    """Sends commands with a random key for ``__key__``, and random bytes for ``__data__``.
 
-    Semicolons separate commands that follow each other. A name alone gets the key as its argument.
+    Semicolons separate consecutive commands. A command without arguments gets the key as its only argument.
     """
 
     def __init__(self, text: str, keys: KeyChoice, value_bytes: int) -> None:
@@ -49,7 +49,7 @@ class CommandTemplate:
 
     async def prepare(self, client: Client) -> None:
         """Set all keys to 0, if the commands are on strings."""
-        if all(COMMANDS[one[0].lower()].group in ("string", "generic") for one in self._commands):
+        if all(COMMANDS[command[0].lower()].group in ("string", "generic") for command in self._commands):
             words = [word for number in range(self._keys.count) for word in (b"key:%d" % number, b"0")]
             for first in range(0, len(words), 2 * _FILL_KEYS):
                 await client.ask(words[first], b"MSET", *words[first : first + 2 * _FILL_KEYS])

@@ -1,4 +1,4 @@
-"""Clusters for the tests of programs that use Sadik, and conformance suites for the parts that they plug in.
+"""Test clusters for applications that use Sadik, and conformance suites for plug-ins.
 
 The pytest fixture ``sadik_cluster`` gives a new cluster of real nodes to each test. ``Cluster`` is for
 everything else: another number of nodes, their options, or one cluster for many tests.

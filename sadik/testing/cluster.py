@@ -1,4 +1,4 @@
-"""A cluster of real node processes for tests, which can kill nodes and split the network.
+"""A test cluster of real node processes, which can kill nodes and partition the network.
 
     with Cluster() as cluster:
         cluster.client.put("greeting", b"hello")
@@ -54,7 +54,7 @@ class Node:
         directory: The data directory.
         log: The log file.
         resp, http: The addresses for clients, such as ``127.0.0.1:41234``; the same after a restart.
-        resp_cluster: The address for clients of Redis Cluster; the same after a restart.
+        resp_cluster: The address for Redis Cluster clients; the same after a restart.
         pid: The id of the current or last process.
     """
 
@@ -92,23 +92,23 @@ class Node:
         )
         options += ["--resp-cluster", self.resp_cluster]
         with open(self.log, "ab") as log, contextlib.ExitStack() as undo:
-            control, theirs = socket.socketpair()
+            control, child_end = socket.socketpair()
             undo.callback(control.close)
             control.settimeout(TIMEOUT_S)
-            with theirs:
-                self.pid = Nursery.shared().start([*options, *self._options], theirs, log.fileno())
+            with child_end:
+                self.pid = Nursery.shared().start([*options, *self._options], child_end, log.fileno())
             # Set last, because ``kill`` trusts ``pid`` once there is a control socket.
             self._control = control
             undo.pop_all()
 
     def wait(self) -> None:
         """Wait until the node serves. Raises ClusterError."""
-        place = msgspec.json.decode(self._read_answer(), type=ListenAddresses)
-        self.resp, self.http, self.peer = place.resp, place.http, place.peer
-        self.resp_cluster = place.resp_cluster
+        addresses = msgspec.json.decode(self._read_answer(), type=ListenAddresses)
+        self.resp, self.http, self.peer = addresses.resp, addresses.http, addresses.peer
+        self.resp_cluster = addresses.resp_cluster
 
     def order(self, order: FaultOrder) -> None:
-        """Tell the node which peers it may reach. Call ``obey`` next."""
+        """Tell the node which peers it may reach. Call ``obey`` next, to wait for the effect."""
         assert self._control is not None
         self._control.sendall(msgspec.json.encode(order) + b"\n")
 
@@ -144,8 +144,8 @@ class Node:
                 f"{self.name} does not answer within {TIMEOUT_S:.0f} s; see {self.log}"
             ) from None
         except ConnectionError:
-            said = launcher.last_line(self.log) or "its log is empty"
-            raise ClusterError(f"{self.name} has ended: {said}") from None
+            last_line = launcher.last_line(self.log) or "its log is empty"
+            raise ClusterError(f"{self.name} has ended: {last_line}") from None
         return answer
 
 
@@ -187,11 +187,11 @@ class Cluster:
             raise InvalidRequest(f"a cluster has at least one node, not {nodes}")
         has_paths = transport != TCP and _has_paths(transport)
         self._temporary_directory = _make_temporary_directory() if directory is None else None
-        place = Path(self._temporary_directory or os.fspath(directory or ""))
-        place.mkdir(parents=True, exist_ok=True)
+        root = Path(self._temporary_directory or os.fspath(directory or ""))
+        root.mkdir(parents=True, exist_ok=True)
         names = [f"n{number + 1}" for number in range(nodes)]
-        self.nodes = {name: Node(name, place, [*OPTIONS, *options]) for name in names}
-        # Not in ``place``, because the path of a Unix socket has at most 107 bytes.
+        self.nodes = {name: Node(name, root, [*OPTIONS, *options]) for name in names}
+        # Not in ``root``, because the path of a Unix socket has at most 107 bytes.
         self._socket_directory = _make_temporary_directory() if has_paths else None
         for name, node in self.nodes.items():
             node.peer = f"{transport}://{f'{self._socket_directory}/{name}' if has_paths else node.peer}"
@@ -227,7 +227,7 @@ class Cluster:
 
     @property
     def cluster_addresses(self) -> list[str]:
-        """The address of each node for clients of Redis Cluster."""
+        """The address of each node for Redis Cluster clients."""
         return [node.resp_cluster for node in self.nodes.values()]
 
     @cached_property
@@ -249,7 +249,9 @@ class Cluster:
 
         A node that still runs is killed first.
         """
-        nodes = self._named_nodes(names) if names else [one for one in self.nodes.values() if not one.running]
+        nodes = (
+            self._named_nodes(names) if names else [node for node in self.nodes.values() if not node.running]
+        )
         for node in nodes:
             node.kill()
             node.start([other.peer for other in self.nodes.values() if other is not node])
@@ -258,7 +260,7 @@ class Cluster:
         self._wait_for_links()
 
     def split(self, *sides: str | Iterable[str]) -> None:
-        """Cut the network between nodes, until ``heal``; clients reach all of them.
+        """Partition the network between nodes until ``heal``. Clients still reach every node.
 
         Args:
             sides: Each side is a name or several names. All other nodes form a further side, so
@@ -298,7 +300,11 @@ class Cluster:
         self._wait_for_links(serves=True)
 
     def _wait_for_links(self, *, serves: bool = False) -> None:
-        """Tell each running node its side, and wait until it sees exactly the running nodes there."""
+        """Send each running node its side of the partition, and wait for the node's view to match.
+
+        A node answers once it sees exactly the running nodes on its own side. With ``serves`` it also waits
+        until it is ready for requests.
+        """
         running = {name: node for name, node in self.nodes.items() if node.running}
         for name, node in running.items():
             side = next((side for side in self._sides if name in side), self.nodes.keys())

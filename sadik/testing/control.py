@@ -1,8 +1,9 @@
-"""Runs ``sadik-node`` with a control socket, through which a test splits the network.
+"""Runs ``sadik-node`` with a control socket, through which a test partitions the network.
 
-The node first writes its addresses. Each line that it then reads is a ``FaultOrder``. The node drops and
-refuses the links to hidden nodes, and answers when its view matches the order. It exits when the socket
-closes.
+This module runs in the node processes that ``nursery.py`` forks, and ``cluster.py`` holds the other end of
+the socket. The node first writes its ``ListenAddresses``. Each line that it then reads is a ``FaultOrder``:
+the node closes and refuses the links to the order's hidden nodes, and answers once its membership view
+matches the order. It exits when the socket closes.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ async def _serve_orders(serving: process.Serving, controlling: socket.socket) ->
     try:
         reader, writer = await asyncio.open_unix_connection(sock=controlling)
         addresses = serving.resp_address, serving.http_address, serving.peer_address
-        place = ListenAddresses(*map(str, (*addresses, serving.resp_cluster_address)))
-        writer.write(msgspec.json.encode(place) + b"\n")
+        listening = ListenAddresses(*map(str, (*addresses, serving.resp_cluster_address)))
+        writer.write(msgspec.json.encode(listening) + b"\n")
         peer_filter = _PeerFilter(serving)
         while line := await reader.readline():
             await peer_filter.limit(msgspec.json.decode(line, type=FaultOrder))

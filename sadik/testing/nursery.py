@@ -1,4 +1,4 @@
-"""A fork server for test nodes. It imports the server's modules once, which is most of a node's start.
+"""A fork server for test nodes. It imports the server's modules once, which dominates startup.
 
 Each request has a node's arguments, and the descriptors of its control socket and its log. The reply is the
 process id. Dead nodes stay zombies, so a late kill cannot hit another process with the same id.
@@ -30,13 +30,13 @@ class Nursery:
 
     def __init__(self) -> None:
         # A stream with length prefixes, because macOS has no SOCK_SEQPACKET.
-        self._socket, theirs = socket.socketpair()
-        with theirs:
+        self._socket, child_end = socket.socketpair()
+        with child_end:
             self._process = subprocess.Popen(
-                [*PYTHON, "-c", _PROGRAM, str(theirs.fileno())],
-                pass_fds=[theirs.fileno()],
+                [*PYTHON, "-c", _PROGRAM, str(child_end.fileno())],
+                pass_fds=[child_end.fileno()],
                 stdin=subprocess.DEVNULL,
-                # Ctrl-C is for the tests; they end their nodes.
+                # A new session keeps Ctrl-C from the server. The tests receive it, and stop their nodes.
                 start_new_session=True,
             )
 

@@ -18,9 +18,9 @@ class FaultOrder(msgspec.Struct, frozen=True):
     """Tells a node which peers it may reach. The node answers with an empty line once that holds.
 
     Attributes:
-        hidden: Nodes on other sides of a split.
-        sees: All other nodes that run on its own side.
-        serves: Answer only once it can meet the default quorums, too.
+        hidden: The nodes on the other sides of a network partition.
+        sees: All other running nodes on the recipient's side.
+        serves: Whether the node must also be able to meet the default quorums before it answers.
     """
 
     hidden: frozenset[str]

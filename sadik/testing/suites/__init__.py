@@ -1,4 +1,4 @@
-"""Conformance suites, one module for each kind of part. Import them from ``sadik.testing``.
+"""Conformance suites, one module per kind of plug-in. Import them from ``sadik.testing``.
 
 A package subclasses a suite, and sets ``name`` to the name of its entry point.
 """

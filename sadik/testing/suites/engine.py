@@ -1,4 +1,9 @@
-"""The conformance suite of storage engines.
+"""The conformance suite of storage engines. An engine's package subclasses ``EngineSuite``.
+
+Records are addressed by a 16-byte *digest*. Each belongs to a numbered *space*, and *retiring* a space drops
+all of its records. A write returns a *ticket*, a sequence number that ``durable_ticket`` reaches once the
+write is synced. A *step* is an atomic write of a batch, removals and values of the *system table*, which
+holds small named values apart from the records.
 
 The file has more than 600 lines, because it is one flat list of claims about one contract.
 """
@@ -157,7 +162,7 @@ class EngineSuite:
 
     Attributes:
         name: The name of the engine's entry point.
-        persistent: False for an engine that forgets all at its close.
+        persistent: False for an engine that loses all data when it is closed.
     """
 
     name: ClassVar[str]
@@ -361,7 +366,7 @@ class EngineSuite:
 
     @checks(Rule.READ, Rule.WRITE)
     def test_batch_read_stays_as_it_was_read(self, engine: Engine) -> None:
-        """A reply may leave long after the key was written again."""
+        """A reply may be sent long after the key was overwritten, so the data read must not change."""
         engine.put(digest(1), b"n", b"before")
         batch = engine.read_batch(1, digest(1))
         value = engine.get(digest(1))
@@ -425,7 +430,7 @@ class EngineSuite:
 
     @checks(Rule.WALK)
     def test_scan_of_big_values_ends_early(self, engine: Engine) -> None:
-        """A scan stops at its limit of bytes, so a page stays small. The next scan goes on from there."""
+        """A scan stops at its byte limit, so a page stays small. The next scan continues from there."""
         keys = in_order(range(12))
         engine.put_many([(key, key[:3], bytes(1000)) for key in keys])
         page = engine.scan(b"", LAST, 100, 2500)
@@ -504,7 +509,9 @@ class EngineSuite:
             met += unpacked(found)
             after = found.last
             pages += 1
-        assert met == [(one.digest, one.name, one.value) for one in walk(engine) if one.space in (1, 4)]
+        assert met == [
+            (entry.digest, entry.name, entry.value) for entry in walk(engine) if entry.space in (1, 4)
+        ]
         assert pages <= 2 + 100 // count + 100 * 40 // bytes_max
 
     @pytest.mark.parametrize("count", [1, 500])
@@ -584,7 +591,7 @@ class EngineSuite:
 
     @checks(Rule.DISCONNECT, Rule.WALK, Rule.WRITE)
     def test_declared_spaces_alone_count_after_a_reopen(self, reopen: Opener) -> None:
-        """A retirement is not stored: the node says at every start which spaces still count."""
+        """Retirement is not persisted: at every start the node declares which spaces are still live."""
         engine = reopen()
         for space in (1, 2, 5):
             engine.put_many([(digest(100 * space + i), b"n", b"v") for i in range(space)], space=space)

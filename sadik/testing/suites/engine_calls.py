@@ -1,4 +1,4 @@
-"""Short ways to call an engine, shared by the tests of the contract."""
+"""Helpers that call a storage engine, shared by the tests of the engine contract."""
 
 from __future__ import annotations
 

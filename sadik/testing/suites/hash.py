@@ -29,7 +29,7 @@ FAMILIES: dict[str, Callable[[int], bytes]] = {
 }
 """Generators of keys with the regular patterns that applications use."""
 _BIRTHDAY_KEYS = 400_000
-"""So many keys have 19 expected collisions in 32 bits, and one in 64 bits with a chance of 4e-9."""
+"""With this many keys, 32 bits give 19 expected collisions, and 64 bits collide with probability 4e-9."""
 _PRINT_LABEL = (
     "import sys; from sadik.hashing.address_hash import address_hash; print(address_hash(sys.argv[1]).label)"
 )
@@ -57,7 +57,7 @@ class Rule(StrEnum):
 class HashSuite:
     """Tests an installed hash. A good hash fails with a chance below one in a million.
 
-    The suite cannot tell whether somebody could find collisions on purpose. It detects a lack of entropy
+    The suite cannot tell whether an attacker could construct collisions. It detects a lack of entropy
     reliably up to 32 bits, and rarely above 40.
 
     Attributes:
@@ -92,21 +92,21 @@ class HashSuite:
     def test_every_byte_and_the_length_count(self, digest: Digest) -> None:
         inputs = {bytes(length) for length in range(300)}
         for length in (1, 16, 64, 65, 300, 1025, 66_000):
-            places = {*range(min(length, 300)), *range(0, length, 997), length - 1}
-            inputs |= {bytes(at) + b"\1" + bytes(length - at - 1) for at in places}
+            offsets = {*range(min(length, 300)), *range(0, length, 997), length - 1}
+            inputs |= {bytes(at) + b"\1" + bytes(length - at - 1) for at in offsets}
         assert len(set(map(digest, inputs))) == len(inputs)
 
     @pytest.mark.parametrize("family", FAMILIES)
     @checks(Rule.UNIFORM)
     def test_regular_keys_are_spread_evenly(self, digest: Digest, family: str) -> None:
-        """The first bytes choose the partition, and the others a place in indexes and collections."""
+        """The first bytes select the partition, and the others a position in indexes and collections."""
         found = bytes_of(
             digest, (kernel.address_name(b"0", FAMILIES[family](number)) for number in range(KEYS))
         )
-        for place, column in enumerate(found.T):
+        for offset, column in enumerate(found.T):
             excess = numpy.bincount(column, minlength=256) - KEYS / 256
             # Chi-squared with 255 degrees of freedom has the mean 255 and the deviation 22.6.
-            assert (excess**2).sum() / (KEYS / 256) < 430, f"byte {place} of the digests is uneven"
+            assert (excess**2).sum() / (KEYS / 256) < 430, f"byte {offset} of the digests is uneven"
 
     @pytest.mark.parametrize("family", FAMILIES)
     @checks(Rule.ENTROPY)

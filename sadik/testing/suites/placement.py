@@ -83,7 +83,7 @@ class PlacementSuite:
 
     @checks(Rule.PURE)
     def test_every_process_computes_the_same(self) -> None:
-        """Two nodes may commit one plan. The built-in ``hash`` and the order of a set differ between them."""
+        """Two nodes may compute the same plan, and ``hash`` and set order differ between processes."""
         placement = Placement.chosen(self.name, self.vnodes)
         command = [*PYTHON, "-c", _IN_ANOTHER_PROCESS, json.dumps([placement.name, placement.vnodes])]
         environment = {**os.environ, "PYTHONHASHSEED": "random"}
@@ -106,16 +106,21 @@ class PlacementSuite:
 
     @checks(Rule.BALANCE)
     def test_extreme_capacities_are_placed(self) -> None:
-        nodes = [LayoutNode(NodeId(f"n{at}"), capacity=it) for at, it in enumerate((1, 1, 1, 100, 10_000))]
+        nodes = [
+            LayoutNode(NodeId(f"n{at}"), capacity=capacity)
+            for at, capacity in enumerate((1, 1, 1, 100, 10_000))
+        ]
         assert self.layout(nodes, 64).held()[0][-1] > 48
 
     @pytest.mark.parametrize("sizes", [(2, 2, 2), (1, 2, 5), (1, 4), (2, 1, 2, 1)])
     @checks(Rule.SPREAD)
     def test_replicas_are_in_different_zones(self, sizes: tuple[int, ...]) -> None:
         zones = [f"z{zone}" for zone, size in enumerate(sizes) for _ in range(size)]
-        layout = self.layout([LayoutNode(NodeId(f"n{at}"), zone=it) for at, it in enumerate(zones)], 64)
-        for one in (layout, _changed(layout, LayoutChange("join", NodeId("new"), zone="z0"))):
-            assert _distinct(one, [node.zone for node in one.nodes]) == {min(len(sizes), 3)}
+        layout = self.layout(
+            [LayoutNode(NodeId(f"n{at}"), zone=zone_name) for at, zone_name in enumerate(zones)], 64
+        )
+        for checked in (layout, _changed(layout, LayoutChange("join", NodeId("new"), zone="z0"))):
+            assert _distinct(checked, [node.zone for node in checked.nodes]) == {min(len(sizes), 3)}
 
     @checks(Rule.SPREAD)
     def test_replicas_are_on_different_hosts(self) -> None:
@@ -159,6 +164,7 @@ def _sample(placement: Placement) -> Layout:
 
 
 def _moves(before: Layout, after: Layout) -> Counter[str]:
+    """Count the replicas that each node gains in the change from ``before`` to ``after``."""
     return Counter({node: len(gained) for node, gained in gains(before, after, after.replicas).items()})
 
 

@@ -67,7 +67,9 @@ class ResolverSuite:
 
     def cases_of(self, resolve: Resolver) -> list[list[bytes]]:
         """Make the test cases: lists of two to four siblings, in all orders."""
-        formats = [self.values] if self.values else [one for one in _FORMATS if _takes(resolve, one)]
+        formats = (
+            [self.values] if self.values else [samples for samples in _FORMATS if _takes(resolve, samples)]
+        )
         cases = [
             list(siblings)
             for values in formats
@@ -85,13 +87,13 @@ class ResolverSuite:
 
     @checks(Rule.PURE)
     def test_earlier_calls_change_no_result(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
-        """A node resolves the same siblings at each read, between those of other keys."""
+        """A node resolves the same siblings on every read, interleaved with those of other keys."""
         first = [resolve(list(siblings)) for siblings in cases]
         assert [resolve(list(siblings)) for siblings in reversed(cases)] == first[::-1]
 
     @checks(Rule.PURE)
     def test_other_processes_get_the_same_results(self, resolve: Resolver, cases: list[list[bytes]]) -> None:
-        """All nodes must show the same bytes. The order of a ``set``, for one, differs between processes."""
+        """All nodes must return the same bytes, but a ``set``'s order differs between processes."""
         # The other processes begin with the last case, so a result that depends on earlier calls differs.
         results = [resolve(list(siblings)) for siblings in cases][::-1]
         for seed in ("1", "2"):

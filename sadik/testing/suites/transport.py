@@ -43,7 +43,7 @@ uvloop.run(main(Address.parse_peer(sys.argv[1])))
 
 
 def on_the_loop(test: Callable[_Arguments, Coroutine[Any, Any, None]]) -> Callable[_Arguments, None]:
-    """Make a plain test of a coroutine, so that the suite needs no plugin of pytest."""
+    """Wrap an async test in a synchronous one, so that the suite needs no pytest plugin."""
 
     @wraps(test)
     def plain(*arguments: _Arguments.args, **named: _Arguments.kwargs) -> None:
@@ -53,7 +53,7 @@ def on_the_loop(test: Callable[_Arguments, Coroutine[Any, Any, None]]) -> Callab
 
 
 class End(asyncio.Protocol):
-    """One end of a stream, which notes all that happens to it."""
+    """One end of a stream, which records the data and the events that it receives."""
 
     def __init__(self, ends: list[End]) -> None:
         self._ends = ends
@@ -112,7 +112,7 @@ class TransportSuite:
 
     Attributes:
         name: The name of the entry point.
-        patience_s: The time after which a test fails if it still waits.
+        patience_s: The timeout of each wait in a test.
     """
 
     name: ClassVar[str]
@@ -201,7 +201,7 @@ class TransportSuite:
     @checks(Rule.EOF)
     @on_the_loop
     async def test_end_of_one_direction_comes_after_all_its_bytes(self, free: Callable[[], Address]) -> None:
-        """A node that stops ends its links in this way, so its last messages are not lost."""
+        """A stopping node half-closes its links, so that its last messages are not lost."""
         async with self.pair(free()) as (first, second):
             first.stream.write(bytes(4 << 20))
             first.stream.write_eof()
