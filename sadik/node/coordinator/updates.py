@@ -122,7 +122,7 @@ class Updates:
         """Read a batch of GETs from R replicas, with this node as coordinator.
 
         Args:
-            on_read: Called once all reads are decided, with the version sets that the local replica may lack.
+            then: Called once all reads are decided, with the version sets that the local replica may lack.
             is_update: The reads belong to updates, whose quorums must intersect (``quorum_rule.py``).
         Returns:
             True if the batch needs a reply from another site.
@@ -178,7 +178,7 @@ class Updates:
         """Run a sub-batch after a quorum read of its keys. Returns True if the read needs another site.
 
         Args:
-            reads: A batch that reads the addresses of ``part``, in the same order.
+            question: A batch that reads the addresses of ``part``, in the same order.
         """
         on_read = partial(self._run, part, self._batches.routes)
         return self.ask(question, part.deadline_ns, part.options, on_read, True)
