@@ -1,4 +1,4 @@
-"""The types of ids, stamps and tokens. They are plain str and int at run time, so kernels take them."""
+"""Types for ids, timestamps and tokens. At run time they are str and int, which kernels accept."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ further ones are ``amber~2``, ``amber~3`` and so on.
 PROCESSES_MAX: Final = 64
 """The most processes of one node."""
 MEMBER_PATTERN: Final = r"(?=.{1,64}\Z)[A-Za-z0-9._-]+(?:~(?:[2-9]|[1-5][0-9]|6[0-4]))?"
-"""Name of a node, or of a further process."""
+"""The pattern of a member's name: a node name, optionally followed by ``~`` and a process number."""
 
 ActorId = NewType("ActorId", int)
 """The id of one run of a node, and the first half of a dot: a random uint64 drawn at every start."""
 
 Stamp = NewType("Stamp", int)
-"""A hybrid logical time, and the second half of a dot: 48 bits of Unix milliseconds and a 16-bit counter."""
+"""A hybrid logical timestamp: 48 bits of Unix milliseconds and a 16-bit counter.
+
+It is the second half of a dot, the (actor, timestamp) pair that identifies a write.
+"""
 
 Token = NewType("Token", int)
 """A position on the ring, uint64: the high half of an address digest."""
@@ -51,10 +54,10 @@ def process_number(member: str) -> int:
 
 
 def stamp_ms(stamp: int) -> int:
-    """Unix milliseconds of a stamp."""
+    """The Unix milliseconds of a hybrid logical timestamp."""
     return stamp >> STAMP_LOGIC_BITS
 
 
 def stamp_at(wall_ms: int) -> Stamp:
-    """The first stamp of a millisecond."""
+    """The lowest hybrid logical timestamp of a millisecond."""
     return Stamp(wall_ms << STAMP_LOGIC_BITS)
