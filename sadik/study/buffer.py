@@ -65,7 +65,7 @@ def run(options: Options) -> Table:
     rows = []
     for (synced, per_s), runs in found.items():
         mean = mean_of([repetition.writes.times_ms for repetition in runs])
-        lost = share_of([repetition.lost for repetition in runs], [one.last for one in runs])
+        lost = share_of([repetition.lost for repetition in runs], [repetition.last for repetition in runs])
         rows.append((synced, per_s, mean, _p999(runs), lost, factor_of(_p999, runs, found["all", per_s])))
     notes = failure_notes(Load(writes=run.writes) for runs in found.values() for run in runs)
     return Table(

@@ -64,14 +64,16 @@ def run(options: Options) -> Table:
         (
             way,
             *(statistic(loads) for statistic in statistics),
-            *(factor_of(one, loads, found[0]) for one in statistics),
+            *(factor_of(statistic, loads, found[0]) for statistic in statistics),
         )
         for way, loads in zip(WAYS, found, strict=True)
     ]
     columns = [f"{side}_{figure}" for side in ("read", "write") for figure in ("mean", "p999")]
     notes = failure_notes(load for loads in found for load in loads)
     return Table(
-        ("clients", *(f"{column}_ms" for column in columns), *(f"{one}_part" for one in columns)), rows, notes
+        ("clients", *(f"{column}_ms" for column in columns), *(f"{column}_part" for column in columns)),
+        rows,
+        notes,
     )
 
 

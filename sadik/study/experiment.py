@@ -73,7 +73,7 @@ def _mean_latency(runs: Sequence[Outcome]) -> Estimate:
 
 
 def _bytes_per_request(runs: Sequence[Outcome]) -> Estimate:
-    return ratio_of([run.sent_bytes for run in runs], request_counts([one.load for one in runs]))
+    return ratio_of([run.sent_bytes for run in runs], request_counts([run.load for run in runs]))
 
 
 def _mean_lag(name: str, runs: Sequence[Outcome]) -> Estimate:

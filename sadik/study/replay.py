@@ -119,7 +119,7 @@ def figures_of(parts: Sequence[Played]) -> dict[str, Estimate]:
     return {
         "p999_ms": quantile_of(both, 0.999),
         "stale": FIGURES["stale"](runs),
-        "siblings": share_of([one.with_siblings for one in parts], [one.load.reads.count for one in runs]),
+        "siblings": share_of([part.with_siblings for part in parts], [one.load.reads.count for one in runs]),
         "sent_bytes": FIGURES["sent_bytes"](runs),
         "failed": FIGURES["failed"](runs),
         "p50_ms": quantile_of(both, 0.5),

@@ -172,7 +172,10 @@ def _figures(runs: Sequence[_SiteMeasurement]) -> list[Estimate]:
         *_site_figures(whole),
         ratio_of([repetition.bytes_between for repetition in runs], request_counts(whole)),
     ]
-    for loads in ([repetition.cut[-1] for repetition in runs], [Load.sum(one.cut[:-1]) for one in runs]):
+    for loads in (
+        [repetition.cut[-1] for repetition in runs],
+        [Load.sum(repetition.cut[:-1]) for repetition in runs],
+    ):
         estimates += [failed_share(loads), stale_share(loads)]
     return estimates + latencies_ms(whole, None, 0.99)
 

@@ -76,7 +76,7 @@ def data_of(run: History, keys: Sequence[bytes] = ()) -> dict[str, Any]:
     for holding in sorted(run.holdings, key=lambda holding: holding.at_ms):
         held.setdefault(holding.key, []).append(holding)
     sent: dict[str, list[list[Any]]] = {}
-    for message in sorted(run.messages, key=lambda one: one.sent_ms):
+    for message in sorted(run.messages, key=lambda sent_message: sent_message.sent_ms):
         if message.sender in setup.nodes and message.receiver in setup.nodes:
             for name in dict.fromkeys(message.keys):
                 sent.setdefault(name, []).append(

@@ -211,7 +211,8 @@ def _check_requests(history: History) -> None:
 def _exact_requests(history: History) -> list[ExactRequest]:
     """The strongly consistent requests to check, with times adjusted for the linearizability search."""
     requests = sorted(
-        (request for group in groups_of(history.exact) for request in group), key=lambda one: one.number
+        (request for group in groups_of(history.exact) for request in group),
+        key=lambda request: request.number,
     )
     spans = _separate_equal_times(
         [(request.start_ms, request.end_ms if request.outcome == "done" else inf) for request in requests]
@@ -228,7 +229,7 @@ def _separate_equal_times(spans: Sequence[tuple[float, float]]) -> list[tuple[fl
     """Separate equal times, so that a request without duration precedes the next one of its instant."""
     moved = list(spans)
     free = -inf
-    for index in sorted(range(len(spans)), key=lambda place: spans[place][0]):
+    for index in sorted(range(len(spans)), key=lambda position: spans[position][0]):
         start, end = spans[index]
         is_instant, start = end <= nextafter(start, inf), max(start, free)
         moved[index] = start, max(end, nextafter(start, inf))

@@ -82,7 +82,7 @@ def lags(accesses: Sequence[Access]) -> Iterator[Lag]:
     assumed.
     """
     for own in by_key(accesses).values():
-        writes = sorted((access for access in own if access.kind == "write"), key=lambda one: one.start)
+        writes = sorted((access for access in own if access.kind == "write"), key=lambda write: write.start)
         starts = [write.start for write in writes]
         # By value: the start of each of its writes, and the latest end up to that write.
         ends: dict[bytes | None, list[tuple[float, float]]] = {None: [(-inf, -inf)]}
@@ -113,7 +113,7 @@ def broken_guarantees(accesses: Sequence[Access]) -> dict[str, list[Access]]:
 
     Cost: three bits for each pair of writes, at most.
     """
-    writes = sorted((access for access in accesses if access.kind == "write"), key=lambda one: one.start)
+    writes = sorted((access for access in accesses if access.kind == "write"), key=lambda write: write.start)
     indexes = {(write.key, write.value): index for index, write in enumerate(writes)}
     of_key: dict[bytes, int] = defaultdict(int)
     for index, access in enumerate(writes):
@@ -131,7 +131,7 @@ def broken_guarantees(accesses: Sequence[Access]) -> dict[str, list[Access]]:
         return False
 
     events = [(access.start, True, access) for access in accesses] + [
-        (one.end, False, one) for one in accesses
+        (access.end, False, access) for access in accesses
     ]
     for at, begins, access in sorted(events, key=lambda event: event[:2]):
         known = clients[access.client]

@@ -120,19 +120,19 @@ def _steps(run: History, example: Sequence[Access]) -> list[_ScenarioStep]:
         return []
     operations = {operation.number: operation for operation in run.operations}
     steps = []
-    for one in ordered:
-        operation = operations[one.number]
-        if one.kind == "read":
+    for original in ordered:
+        operation = operations[original.number]
+        if original.kind == "read":
             verb = "GET" if operation.newest_only else "SADIK.GET"
-        elif one.value is None:
+        elif original.value is None:
             verb = "DEL"
         else:
             # The read that gave a context is seldom part of the example. A SET replaces what that read saw.
-            is_sibling = any(one.value in other.seen for other in ordered if len(other.seen) > 1)
+            is_sibling = any(original.value in other.seen for other in ordered if len(other.seen) > 1)
             verb = "SADIK.PUT" if operation.kind == "write" and is_sibling else "SET"
-        seen = tuple(values[one.key, value] for value in one.seen)
-        written_as = None if one.value is None else values[one.key, one.value]
-        access = replace(one, key=keys[one.key], value=written_as, seen=seen)
+        seen = tuple(values[original.key, value] for value in original.seen)
+        written_as = None if original.value is None else values[original.key, original.value]
+        access = replace(original, key=keys[original.key], value=written_as, seen=seen)
         steps.append(_ScenarioStep(access, verb))
     return steps
 

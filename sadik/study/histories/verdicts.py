@@ -286,7 +286,7 @@ def story(example: Sequence[Access], *, is_timed: bool = True) -> list[str]:
 
 def excerpt(run: History, example: Sequence[Access]) -> History:
     """The run file of a counter-example: its operations, with their messages, versions and faults."""
-    numbers, keys = {access.number for access in example}, {one.key for one in example}
+    numbers, keys = {access.number for access in example}, {access.key for access in example}
     names = set(map(text, keys))
     start = min(access.start for access in example)
     end = max(access.end if access.end < inf else access.start for access in example) + _EXCERPT_MARGIN_MS
