@@ -1,12 +1,15 @@
-"""The commands on keys, and the one way in which they run.
+"""Data commands and the engine that executes them.
 
-command.py    a row of the command table
-call.py       the argument of a handler, and the running of one handler on a transaction
-admission.py  the checks before a command runs
-executor.py   takes the commands of all clients, and hands them on
-router.py     finds the node of each command
-forwarding.py sends commands to that node, and takes those of other nodes
-loop.py       run, ask, commit, tell
+The RESP and HTTP front ends (``api/``) pass in every command that the fast path does not complete.
 
-The other files have the handlers, one file for each type.
+- ``command.py``: a row of the command table, and the contract of a handler.
+- ``job.py``: the state of one command (``Job``) and of one client's commands (``Pipeline``).
+- ``call.py``: the argument of a handler, and the code that runs one handler in a transaction.
+- ``admission.py``: the checks before a command runs.
+- ``executor.py``: collects the commands of all clients, and dispatches them once per turn.
+- ``router.py``: chooses the node for each command.
+- ``forwarding.py``: sends commands to that node, and receives those of other nodes.
+- ``loop.py``: the optimistic transaction loop: run, validate (ask), commit, replicate (tell).
+
+The subpackages contain the handlers, in one or more files per data type.
 """

@@ -1,9 +1,11 @@
-"""Checks before a command runs: name, arity, password, readiness, rights, limits, and lengths of keys.
+"""Checks before a command runs: name, arity, authentication, readiness, permissions, quotas, key lengths.
 
-A command that is refused, or queued by MULTI, is answered here and never reaches a handler.
+``Executor`` and Lua scripts pass every command through ``Admission``, which turns it into a ``Job``. A
+command that is rejected, or queued by MULTI, gets its reply here and never reaches a handler. Admission
+control under overload is a separate step (``entrance.py``).
 
-A pipelining client sends further commands before it sees that WATCH or SADIK.USE has failed. They would run
-unguarded or in the wrong bucket, so the session remembers the failure (``note_outcome``).
+A pipelining client sends further commands before it sees that WATCH or SADIK.USE has failed. These commands
+would run without the watch or in the wrong bucket, so the session remembers the failure (``note_outcome``).
 
 This module is compiled (``admission.pxd``).
 """
@@ -28,10 +30,12 @@ from sadik.node.quorums.options import DEFAULT
 
 KEY_BYTES_MAX: Final = 65535
 LOADING: Final = "LOADING the node cannot serve data yet"
-"""The error until default quorums can first be met. Redis clients know it, and try again."""
+"""The error until the default quorums can first be met. Redis clients recognize it, and retry."""
 QUEUED: Final = Status("QUEUED")
 
 _SUBSCRIBER_COMMANDS: Final = frozenset({"ping", "quit", "reset"})
+# The connection setting that each command changes. If such a command fails, commands that use data are
+# rejected until it succeeds.
 _SETTINGS: Final = {
     "select": "bucket",
     "sadik.use": "bucket",
@@ -72,7 +76,7 @@ class Admission:
         self._last: Command | None = None
 
     def find(self, arguments: Sequence[bytes]) -> Command | None:
-        """The row of a command; None if there is none."""
+        """Look up the command table row for a request. Returns None for an unknown command."""
         if not arguments:
             return None
         word = arguments[0]
@@ -85,12 +89,13 @@ class Admission:
     def admit(
         self, session: Session, command: Command | None, arguments: list[bytes], is_new: bool, loading: bool
     ) -> Job:
-        """The job of a command. It has its reply already if the command is refused or queued.
+        """Check a command and create its job. A rejected or queued job already has its reply.
 
         Args:
             command: The result of ``find``.
-            is_new: The command has just come from its client, and counts against the limits that there are.
-            loading: The node cannot serve data yet, so commands that need data are refused.
+            is_new: The command comes directly from a client, so it is subject to quotas and to Redis Cluster
+                redirection.
+            loading: The node cannot serve data yet, so commands that need data are rejected.
         """
         try:
             command = self._check(session, command, arguments, loading)
@@ -98,9 +103,9 @@ class Admission:
                 session.cluster.redirect(arguments, command.key_positions(arguments))
             if session.queue is not None and command.is_queued:
                 return answered(arguments, self._queue(session, command, arguments))
-            right = command.right
-            if session.user is not OPERATOR and not session.user.may(right, session.bucket):
-                raise CommandError(f"NOPERM {session.user.refusal(right, session.bucket)}")
+            permission = command.right
+            if session.user is not OPERATOR and not session.user.may(permission, session.bucket):
+                raise CommandError(f"NOPERM {session.user.refusal(permission, session.bucket)}")
             if is_new and session.allowance is not None and command.level:
                 session.allowance.take(command.requests(arguments), grows=command.grows)
             return job_of(session, command, arguments)
@@ -174,14 +179,14 @@ def note_outcome(session: Session, command: Command, reply: Reply) -> None:
 
 
 def answered(arguments: list[bytes], reply: Reply) -> Job:
-    """The job of a command that does not run."""
+    """Create the job for a command that does not run, with its reply already set."""
     job = Job(None, arguments, [])
     job.reply = reply
     return job
 
 
 def job_of(session: Session, command: Command, arguments: list[bytes]) -> Job:
-    """The job of a command that may run. Raises a ``SadikError`` for wrong keys and options."""
+    """Create the job for an admitted command. Raises a ``SadikError`` for invalid keys or options."""
     if command.has_one_key:
         keys = [arguments[command.first_key]]
     elif command.first_key or command.uses_data:

@@ -1,4 +1,4 @@
-"""Arguments as Redis parses them, and the checks that several commands share.
+"""Redis-compatible argument parsing, and the checks that several handlers share.
 
 This module is compiled (``arguments.pxd``).
 """
@@ -34,10 +34,10 @@ NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
 
 def parse_integer(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
-    """A signed 64-bit integer in its one canonical form: no sign but ``-``, no leading zero, no space.
+    """Parse a signed 64-bit integer in canonical form: no sign but ``-``, no leading zero, no space.
 
     Raises:
-        CommandError: ``refusal``.
+        CommandError: With the text ``refusal``.
     """
     number = number_of(argument)
     if number >= 0 and (argument[0] != _ZERO or len(argument) == 1):
@@ -75,7 +75,7 @@ def option_word(argument: bytes) -> bytes:
 
 
 def as_text(argument: bytes) -> str:
-    """An argument for an error text: one character a byte, ended by a zero byte as in Redis."""
+    """Decode an argument for an error message: latin-1, and cut at the first zero byte as in Redis."""
     return argument.partition(b"\0")[0].decode("latin-1")
 
 
@@ -98,5 +98,5 @@ def wrong_arity_error(name: str) -> CommandError:
 
 
 def default_expiry_ms(call: Call) -> int:
-    """Expiry of a value written now without a time to live of its own: by the bucket's ``ttl_ms``, or -1."""
+    """The expiry of a value written now without its own TTL: from the bucket's ``ttl_ms``, or -1."""
     return call.transaction.default_expiry_ms

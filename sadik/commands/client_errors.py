@@ -1,7 +1,7 @@
-"""Counts every error that a node gives its clients, by the Redis protocol or by HTTP.
+"""Counts every error that a node returns to its clients, over RESP or HTTP.
 
-An error is counted at the node that the client talks to, wherever it has arisen. Alerts and the dashboard
-read this count, so no kind of failure needs a metric of its own to be seen.
+An error is counted on the node that the client is connected to, wherever it arose. Alerts and the dashboard
+read this counter, so a new kind of failure is visible without a metric of its own.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import Final
 from sadik.metrics.registry import Registry
 
 CLUSTER: Final = "cluster"
-"""The cause of an error if the request was right, and the cluster could not serve it."""
+"""Error cause: the request was valid, but the cluster could not serve it."""
 REQUEST: Final = "request"
-"""The cause of an error that the request gets from a healthy cluster, too."""
+"""Error cause: the request would fail on a healthy cluster too."""
 PROTOCOL: Final = "protocol"
-"""The cause of an error that clients expect, and answer with a next step."""
+"""Error cause: clients expect the error as part of a protocol, and follow up, as with MOVED."""
 
 _CAUSES: Final = {
     **dict.fromkeys(("BUSY", "CLOCK", "CORRUPT", "INTERNAL"), CLUSTER),
@@ -25,7 +25,7 @@ _CAUSES: Final = {
 
 
 def cause_of(code: str) -> str:
-    """The cause of the errors with a code."""
+    """The cause label for an error code."""
     return _CAUSES.get(code, REQUEST)
 
 

@@ -1,9 +1,12 @@
-"""A row of the command table, and the contract of its handler.
+"""A row of the command table (``Command``), and the contract of its handler.
 
-A handler is a synchronous function that takes a ``Call``, and returns its reply as a value (``values.py``).
-It reaches data through the call's transaction, and raises ``CommandError`` or another ``SadikError``. A
-handler that raises has changed nothing. It may run several times for one command, so it must leave no other
-trace.
+A handler is a synchronous function that takes a ``Call`` and returns its reply as a value (``values.py``). It
+accesses data only through the call's transaction, and raises ``CommandError`` or another ``SadikError``. A
+handler that raises is rolled back. It may be rerun several times for one command, so it must have no side
+effects outside its transaction.
+
+A *run* is one attempt to execute a handler. A *part* is the share of a long command that goes into one commit
+(``Partial``).
 
 This module is compiled (``command.pxd``).
 """
@@ -23,21 +26,21 @@ if TYPE_CHECKING:
     from sadik.commands.session import Session
 
 REDIS_VERSION: Final = "7.4.0"
-"""The Redis version that clients are told. They check it before they use caching or expiring fields."""
+"""The Redis version reported to clients. They check it before they use caching or field expiry."""
 
 Handler = Callable[["Call"], Reply]
 AwaitedHandler = Callable[["Call"], Awaitable[Reply]]
 
 
 class Partial(Special):
-    """The reply of a handler that has done one part of a long command.
+    """The reply of a handler that has completed one part of a long command.
 
-    The node commits the part, and lets other clients in. In MULTI and in a script the parts follow each other
-    in one step. ``Command.combine`` joins their replies.
+    The node commits the part and serves other clients before it continues. In MULTI and in a script, the
+    parts run back to back in one commit. ``Command.combine`` merges their replies.
 
     Attributes:
-        rest: The command or the handler that does the rest.
-        done: Says what is done so far, for the error of a later part.
+        rest: The arguments of the command that does the remaining work, or a handler that does it.
+        done: Describes what has been written so far, for the error message if a later part fails.
     """
 
     __slots__ = ("done", "rest")
@@ -49,20 +52,20 @@ class Partial(Special):
 
 
 class Interruption(Exception):
-    """Ends a run of a command without a reply. The command is undone, and runs again after the commit."""
+    """Aborts a run without a reply. The command is rolled back, and reruns after the current commit."""
 
 
 class NeedsAnswer(Interruption):
     """An interruption: the command needs the result of asynchronous work (``Call.fetched``)."""
 
-    def __init__(self, question: Hashable, fetch: Callable[[], Awaitable[Any]]) -> None:
-        super().__init__(question)
-        self.question = question
+    def __init__(self, request_key: Hashable, fetch: Callable[[], Awaitable[Any]]) -> None:
+        super().__init__(request_key)
+        self.question = request_key
         self.fetch = fetch
 
 
 class NeedsNode(Interruption):
-    """The command must run at another node, which ``key`` and ``need`` (``Command.need``) determine."""
+    """An interruption: the command must be rerouted by ``key`` and ``need`` (``Command.need``)."""
 
     def __init__(self, key: bytes, need: int) -> None:
         super().__init__(key, need)
@@ -76,7 +79,7 @@ class NeedsTask(Interruption):
 
 _RIGHTS: Final = {"readonly": Right.READ, "write": Right.WRITE, "admin": Right.OPERATE}
 BY_FLAGS: Final = cast("Right", None)
-"""The default of ``Command.right``. The right then follows from the command's flags."""
+"""The default of ``Command.right``: derive the required permission from the command's flags."""
 
 PUBLISHES: Final = frozenset({"publish", "spublish"})
 _STATELESS: Final = frozenset({"client|caching", "discard", "echo", "multi", "ping", "unwatch"})
@@ -86,44 +89,48 @@ _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "quit", "reset", "wa
 
 
 class Command:
-    """One row of the command table. It has the facts that COMMAND tells clients, and the handlers.
+    """One row of the command table: the metadata that COMMAND reports to clients, and the handlers.
 
     Attributes:
-        arity: The number of arguments, with the command's name. A negative number means "at least".
-        flags: Redis' words: ``readonly``, ``write``, ``fast``, ``admin``, ``loading``, ``no_auth``, ...
+        arity: The number of arguments, including the command's name. A negative number means "at least".
+        flags: Redis' command flags: ``readonly``, ``write``, ``fast``, ``admin``, ``loading``, ``no_auth``,
+            ...
         first_key, last_key, step: The positions of keys in the arguments, or 0, 0, 0. A ``last_key`` of -1 is
             the last argument. The handler gets the records of these keys.
-        handler: None for a container of subcommands, and if ``awaited`` does everything.
-        awaited: A coroutine function for a command that waits, or whose keys have several coordinators. It
-            has no transaction, and does its work by other commands.
-        needs_task: Tells from the session and the arguments that ``awaited`` must run, at the client's node.
-        waits: Tells from the arguments whether a command with the flag ``blocking`` may wait. None: always.
-        tries_first: The handler of a command that may wait runs first, and a null reply starts ``awaited``.
-        is_lengthy: The parts of the command may take minutes together, so a node that forwards it waits.
-        options: Reads quorums, timeout and time to live from the arguments. Raises InvalidRequest.
-        blind: Tells from the arguments whether the command writes without looking at the old value. Such a
-            command asks no other replica first.
-        combine: Joins the replies of the command's parts. None for a command without parts.
-        pairs: The arguments are keys and values in turn.
+        handler: None for a container of subcommands, and if ``awaited`` does all the work.
+        awaited: A coroutine handler for a command that blocks, or whose keys have several coordinators. It
+            has no transaction, and works by issuing other commands.
+        needs_task: A predicate on the session and the arguments: ``awaited`` must run, on the client's node.
+        waits: A predicate on the arguments of a ``blocking`` command: this call may block. None means always.
+        tries_first: A blocking command runs ``handler`` first, and starts ``awaited`` after a null reply.
+        is_lengthy: All parts of the command may take minutes, so forwarding uses a long timeout.
+        options: Parses quorums, timeout and TTL from the arguments. Raises ``InvalidRequest``.
+        blind: A predicate on the arguments: the command is a blind write, which ignores the old value. It
+            therefore reads from no other replica before it commits.
+        combine: Merges the replies of the command's parts. None for a command that never runs in parts.
+        pairs: The arguments are alternating keys and values.
         target: The index of the key whose coordinator runs the command. None if the command needs the
             coordinators of all of its keys.
-        destination: Gives the key that the command writes, if an option names that key.
-        count_at: The position of the number of keys, if the keys follow that number (EVAL). Otherwise 0. A
-            command may also have ``first_key`` for its destination (ZUNIONSTORE).
-        positions: Gives the positions of the keys, if the fields above cannot say them.
-        kind: The kind of collection that the command is for (``typed.SET``, ...), or 0.
-        elements: The position of the first element that the command names, and the step to the next one.
-            The handler gets their records. With position 0 it opens them itself, and only limits count them.
-        skipped: Gives the number of options that stand before the elements.
-        need: The node that runs the command (``replication.interface``). By default a write runs at its key's
-            coordinator, and a read at any node.
-        right: The right that the user needs on the connection's bucket. By default it follows from the flag
-            ``readonly``, ``write`` or ``admin``. A row must have a right or one of these flags.
+        destination: Extracts the key that the command writes, if an option such as STORE names that key.
+        count_at: The position of ``numkeys``, if the keys follow it (EVAL). Otherwise 0. A command may also
+            have ``first_key`` for its destination (ZUNIONSTORE).
+        positions: Computes the positions of the keys, if the fields above cannot express them.
+        kind: The collection type that the command operates on (``typed.SET``, ...), or 0.
+        elements: The position of the first element that the command names, and the step to the next one. The
+            handler gets their records. With position 0 the handler opens them itself, and the step serves
+            only to count them for quotas.
+        skipped: Computes the number of option arguments that precede the elements.
+        need: The routing requirement, such as ``REPLICA`` or ``COORDINATOR``
+            (``features/transactions/interface.py``). By default a write runs on its key's coordinator, and a
+            read on any node.
+        right: The permission that the user needs on the connection's bucket. By default it follows from the
+            flag ``readonly``, ``write`` or ``admin``. A row must have a permission or one of these flags.
         word: The name as bytes.
         by_word: The subcommands, by the second word of their names.
-        uses_data: The handler runs on a transaction.
-        runs_alone: The command waits, or may change the session. So it shares its pipeline with no other.
-        is_stateless: The reply depends on no earlier command, so the handler may run before these.
+        uses_data: The handler runs in a transaction.
+        runs_alone: The command blocks, or may change the session, so it gets a pipeline of its own.
+        is_stateless: The reply depends on no earlier command, so the handler may run before earlier ones.
+        is_on_watches: The command is WATCH, UNWATCH or SADIK.MARK.
     """
 
     def __init__(
@@ -176,7 +183,9 @@ class Command:
         self.is_script, self.is_for_scripts = group == "scripting" and count_at > 0, "noscript" not in flags
         self.is_queued, self.is_stateless = name not in _NOT_QUEUED, name in _STATELESS
         self.is_on_watches = name in ("watch", "unwatch", "sadik.mark")
-        self.by_word: dict[bytes, Command] = {one.word.partition(b"|")[2]: one for one in subcommands}
+        self.by_word: dict[bytes, Command] = {
+            subcommand.word.partition(b"|")[2]: subcommand for subcommand in subcommands
+        }
         self.has_one_key = 0 < first_key == last_key
         self.uses_data = handler is not None and bool(first_key or count_at or positions or name == "exec")
         may_join = self.uses_data or self.is_stateless or name in PUBLISHES
@@ -184,17 +193,17 @@ class Command:
 
     @property
     def cuts_keys(self) -> bool:
-        """Whether the command's keys are independent, so that it may run in parts with some keys each."""
+        """Whether the command treats each key independently, so that it may be split by key."""
         return self.name in _INDEPENDENT_KEYS
 
     @property
     def moves(self) -> bool:
-        """Whether the command writes all of its keys, although the coordinator of only one runs it."""
+        """Whether the command writes all of its keys, although it is routed by only one of them."""
         return self.name in _MOVES
 
     @property
     def confirms(self) -> bool:
-        """Whether the command begins or ends subscriptions. Its reply is then a message to a subscriber."""
+        """Whether the command subscribes or unsubscribes. Its reply is then a pub/sub message."""
         return self.group == "pubsub" and "no_multi" in self.flags
 
     def arity_fits(self, count: int) -> bool:
@@ -214,8 +223,8 @@ class Command:
         """The keys at ``key_positions``."""
         if self.positions is None and self.step <= 1:
             return arguments[self._first_key_at() : self._keys_stop(arguments)]
-        places = self.key_positions(arguments)
-        return arguments[places.start : places.stop : places.step]
+        positions = self.key_positions(arguments)
+        return arguments[positions.start : positions.stop : positions.step]
 
     def _first_key_at(self) -> int:
         return self.first_key or self.count_at + 1
@@ -234,13 +243,13 @@ class Command:
         return range(self.first_element(arguments), len(arguments), self.element_step)
 
     def requests(self, arguments: list[bytes]) -> int:
-        """Number of requests that limits count for the command: one for each key or element that it names."""
+        """The number of requests that quotas charge for the command: one per key or element named."""
         elements = len(self.element_positions(arguments)) if self.element_step else 1
         return max(len(self.key_positions(arguments)), 1) * max(elements, 1)
 
     @property
     def grows(self) -> bool:
-        """Whether the command may add to what is stored. A script that may write counts as one that adds."""
+        """Whether the command may increase the stored data. Any script that may write counts."""
         return "denyoom" in self.flags or (self.is_script and self.writes)
 
 

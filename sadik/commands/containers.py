@@ -1,4 +1,4 @@
-"""Container commands, such as CONFIG: their subcommands, and a HELP made from their rows."""
+"""Container commands such as CONFIG: subcommand lookup, and a HELP generated from the rows."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def container(
     arity: int = -2,
     flags: tuple[str, ...] = (),
 ) -> Command:
-    """The row of a container. ``handler`` runs if no subcommand is named."""
+    """Build the table row of a container command. ``handler`` runs if no subcommand is named."""
     helper = partial(_help, name, subcommands)
     row = Command(
         *(f"{name}|help", 2, _HELP_FLAGS, 0, 0, 0, group, since, "Lists the subcommands.", helper),

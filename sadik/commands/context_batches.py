@@ -1,6 +1,8 @@
-"""Submits the gets and puts that the Redis parser cannot put into a batch: those with options, and HTTP's.
+"""Submits gets and puts with causal contexts to the coordinator as fast-path batches.
 
-An operation that its batch leaves undone runs in its command's handler, like any other on the fast path.
+The RESP parser batches the simple forms itself. ``Executor.flush`` passes in the rest: requests with options,
+and requests from HTTP. If the batch cannot complete an operation, the command's handler runs instead, as
+elsewhere on the fast path.
 """
 
 from __future__ import annotations
@@ -23,14 +25,17 @@ _BATCH_BYTES: Final = 1 << 20
 
 
 class ContextBatches:
-    """Gathers the stages of one turn by bucket and options. ``resume`` takes a pipeline after its stage."""
+    """Groups the gets and puts of one turn into batches, by bucket and request options.
+
+    ``resume`` is called with each pipeline when its stage (``executor.py``) has finished.
+    """
 
     def __init__(self, server: Services, resume: Callable[[Pipeline], None]) -> None:
         self._server, self._resume = server, resume
         self._runs: dict[tuple[bytes, RequestOptions | None], list[Run]] = {}
 
     def add(self, pipeline: Pipeline, stage: dict[NodeId | None, list[Job]]) -> bool:
-        """Take a stage if it has only gets and puts that need no handler."""
+        """Accept a stage if all its commands are gets and puts that need no handler. Otherwise False."""
         node, jobs = self._server.node, [job for part in stage.values() for job in part]
         session = pipeline.session
         needs_handlers = (
@@ -51,6 +56,7 @@ class ContextBatches:
                 del runs[: self._submit_some(bucket, options, runs)]
 
     def _submit_some(self, bucket: bytes, options: RequestOptions | None, runs: list[Run]) -> int:
+        """Submit one batch of about ``_BATCH_BYTES`` at most. Returns how many of ``runs`` it contains."""
         batches, batch, stops = self._server.node.batches, columns.Batch(), list[int]()
         deadline_ns, ttl_ms = 0, (options or DEFAULT).ttl_ms or -1
         while len(stops) < len(runs) and batch.used < _BATCH_BYTES:

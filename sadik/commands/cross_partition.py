@@ -1,4 +1,8 @@
-"""Transactions on keys of several partitions: the switch to one coordinator, and the CROSSSLOT error."""
+"""Transactions whose keys span partitions: the switch to a single coordinator, and the CROSSSLOT error.
+
+If every node holds all keys of a bucket, one node can coordinate the whole bucket and isolate such a
+transaction (``features/keyspace/one_coordinator.py``). The router and scripts trigger this switch.
+"""
 
 from __future__ import annotations
 
@@ -17,19 +21,19 @@ _RENAMES: Final = frozenset({"rename", "renamenx"})
 
 
 def needs_isolation(job: Job) -> bool:
-    """Return True if a command changes one of its keys by what it has read of another."""
+    """Return True if a command may write one of its keys based on what it has read from another."""
     command = job.command
     return job.inner is not None or command.is_script or command.moves or command.name in _RENAMES
 
 
 async def switch(server: Services, pipeline: Pipeline) -> None:
-    """Give a bucket one coordinator. A forwarded command then goes on to that node."""
+    """Switch a bucket to a single coordinator. A forwarded command may then be forwarded again, to it."""
     server.node.one_coordinator.switch(pipeline.bucket)
     pipeline.is_sent, pipeline.deadline_ns = False, 0
 
 
 def cross_slot_error(call: Call, keys: str, then: str = "") -> CommandError:
-    """The refusal of a command whose ``keys`` cannot change in one commit."""
+    """The error for a command whose keys cannot change in one commit. ``keys`` describes them."""
     name = call.session.bucket
     properties = call.server.node.buckets.properties(name)
     where = "" if properties.slots or properties.tags else " in a bucket with the property tags or slots"

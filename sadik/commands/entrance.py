@@ -1,7 +1,8 @@
-"""Admission control for pipelines, before their first stage (``request_queue.py``).
+"""Admission control for pipelines: selects the ``RequestQueue`` that each must pass (``request_queue.py``).
 
-Each bucket has two queues for each coordinator: one for scripts and transactions, and one for other commands.
-So a hot key delays few unrelated requests.
+``Executor`` calls it before a pipeline's first stage. A queue's *window* is the set of requests that it has
+admitted and that are still in flight. Each bucket has two queues per coordinator: one for scripts and
+transactions, and one for other commands. A hot key therefore delays few unrelated requests.
 
 This module is compiled (``entrance.pxd``).
 """
@@ -21,19 +22,19 @@ from sadik.ids import NodeId
 _WINDOW_BUSY: Final = 24
 _WINDOW_SCRIPTS: Final = 256
 _WINDOW_COMMANDS: Final = 4096
-"""These three count pipelines."""
+"""The windows, in pipelines: under congestion, and otherwise for scripts and for other commands."""
 _QUEUES_MAX: Final = 1024
 
 
 class Entrance:
-    """The request queues of one executor. ``submit`` takes a pipeline that has left its queue."""
+    """The request queues of one executor. ``submit`` is called when a pipeline leaves its queue."""
 
     def __init__(self, server: Services, config: NodeConfig, submit: Callable[[Pipeline], None]) -> None:
         self._server, self._config, self._submit = server, config, submit
         self._queues: dict[object, RequestQueue] = {}
 
     def passes(self, pipeline: Pipeline, job: Job) -> bool:
-        """Admit a pipeline by its next command, or else queue it."""
+        """Admit a pipeline to the window of its next command, or queue it and return False."""
         session = pipeline.session
         # Forwarded commands and the commands of a non-atomic EXEC belong to admitted requests.
         if pipeline.is_admitted or session.from_node or (pipeline.is_ordered and session.id):
@@ -51,7 +52,7 @@ class Entrance:
         return False
 
     def leave(self, pipeline: Pipeline) -> None:
-        """Take a pipeline out of its window, because it has ended or waits for something else."""
+        """Remove a pipeline from its window, because it has finished or is waiting for something else."""
         queue, pipeline.queue = pipeline.queue, None
         if queue is not None:
             if pipeline.has_queued and self.has_left(pipeline, pipeline.begun_ns):

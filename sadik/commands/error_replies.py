@@ -1,4 +1,4 @@
-"""Error replies, with the outcome of a failed write: surely not applied, or unknown."""
+"""Converts exceptions to error replies, which state whether a failed write may have been applied."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from sadik.node.health import UNREAD
 log = logging.getLogger("sadik.resp")
 
 UNKNOWN: Final = "may have been applied"
-"""Text of every error after which a write may have happened; clients look for it before they repeat one."""
+"""The marker in every error whose write has an unknown outcome. Clients check for it before a retry."""
 
 _NODE_FAULT_CODES: Final = {
     kind.code for kind in (Unavailable, Overloaded, ClockError, StorageError, StorageFull)
@@ -52,7 +52,7 @@ def refusal(failure: SadikError) -> Failure:
 
 
 def reply_of(name: str, failure: Exception) -> Failure:
-    """The reply for any exception of a command; one that is no ``SadikError`` is a bug, and logged."""
+    """The reply for any exception of a command. Anything but a ``SadikError`` is a bug, and is logged."""
     if isinstance(failure, SadikError):
         return refusal(failure)
     log.error("%s failed: %s", name, failure, exc_info=failure)
@@ -60,16 +60,16 @@ def reply_of(name: str, failure: Exception) -> Failure:
 
 
 def is_node_refusal(reply: Reply) -> bool:
-    """True if a node has done nothing of a write, for reasons that need not hold for another node."""
+    """True if a node rejected a write without applying it, for a reason that may be local to that node."""
     if not isinstance(reply, Failure):
         return False
     return reply.code in _NODE_FAULT_CODES and UNKNOWN not in reply.value and UNREAD not in reply.value
 
 
 def checked_reply(reply: Reply) -> Reply:
-    """The reply of another node, or an error if it is malformed.
+    """Pass on the reply from another node, or substitute an error if it is malformed RESP.
 
-    The client would take the replies behind a malformed one for those of other commands.
+    After a malformed reply, the client would match all later replies to the wrong commands.
     """
     if not isinstance(reply, Encoded) or is_reply(reply.value):
         return reply
@@ -99,10 +99,10 @@ def doubted(reply: Failure, what: str = "it") -> Failure:
 
 
 def refusal_of_parts(failed: Iterable[Failure], *, whole: bool) -> Failure:
-    """One error reply for a command whose parts have given one or more errors.
+    """Merge the errors from the parts of a command into one error reply.
 
     Args:
-        whole: Every part has failed; else others were done, and the error says that too.
+        whole: Every part has failed. Otherwise some were applied, and the error says so.
     """
     # An unknown outcome is worse than a write that surely did not happen.
     worst = min(failed, key=lambda reply: UNKNOWN not in reply.value)

@@ -1,4 +1,7 @@
-"""The keyspace events of each command that writes, with the names and in the order of Redis."""
+"""Rules that derive the keyspace notifications of each write command, with Redis' names and order.
+
+``events.py`` looks up the command's ``EventRule`` in ``RULES``, and applies it to a ``CommandEffect``.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +34,12 @@ _WRITE_EVENTS: Final = ("set", "sadd", "hset", "zadd", "rpush", "xadd")
 
 
 class CommandEffect:
-    """One command and its results, as a rule sees them.
+    """One command and its results: the input of an event rule.
 
     Attributes:
         absent: The keys that did not exist before the command, if the rule asks for them.
-        state: The result of the rule's ``state`` before the command.
-        differs: The rule's ``state`` has changed during the command.
+        state: The result of the rule's ``state`` function before the command.
+        differs: The result of that function has changed during the command.
         records, changed: The records that the command has written, and their keys.
     """
 
@@ -62,10 +65,10 @@ class CommandEffect:
 
 
 class EventRule(NamedTuple):
-    """The events of one command.
+    """The rule that derives the keyspace events of one command.
 
     Attributes:
-        state: Gives a value that differs after a real change, if the reply does not show such a change.
+        state: Evaluated before and after the command, to detect a change that the reply does not show.
         asks_existence: ``events`` reads ``CommandEffect.absent``.
     """
 
@@ -179,8 +182,8 @@ def _text(effect: CommandEffect) -> bytes | None:
 
 
 def _field_expiries(effect: CommandEffect) -> Iterable[KeyEvent]:
-    """The event of a command that has given fields another expiry, which may have passed."""
-    if not (fields := [one for one in effect.records if one.owner is not None]):
+    """The event of a command that has changed the expiry of hash fields, possibly to a past time."""
+    if not (fields := [record for record in effect.records if record.owner is not None]):
         return ()
     if not fields[0].exists:
         return _removals("hdel", effect)
@@ -197,9 +200,9 @@ def _hsetex(effect: CommandEffect) -> Iterator[KeyEvent]:
 
 
 def _scores(effect: CommandEffect) -> list[float | None]:
-    words, owner, element = effect.job.arguments, effect.record(), effect.call.transaction.element
-    places = effect.job.command.element_positions(words)
-    return [score_of(element(owner, typed.SORTED, words[at])) for at in places]
+    words, key_record, element = effect.job.arguments, effect.record(), effect.call.transaction.element
+    positions = effect.job.command.element_positions(words)
+    return [score_of(element(key_record, typed.SORTED, words[at])) for at in positions]
 
 
 def _zadd(effect: CommandEffect) -> list[KeyEvent]:
@@ -218,7 +221,7 @@ def _smove(effect: CommandEffect) -> Iterator[KeyEvent]:
 
 
 def _pop_event(words: Sequence[bytes]) -> str:
-    """The event of a pop whose last words name its end."""
+    """The event of a pop whose last arguments name the end to pop from."""
     events = {b"LEFT": "lpop", b"RIGHT": "rpop", b"MIN": "zpopmin", b"MAX": "zpopmax"}
     return next((events[word] for word in map(option_word, words[:-4:-1]) if word in events), "")
 
@@ -239,7 +242,7 @@ def _ltrim(effect: CommandEffect) -> Iterable[KeyEvent]:
 
 
 def _has_lost_entries(effect: CommandEffect) -> bool:
-    return any(id_in(one.element[1:]) and not one.exists for one in effect.records)
+    return any(id_in(record.element[1:]) and not record.exists for record in effect.records)
 
 
 def _xadd(effect: CommandEffect) -> Iterator[KeyEvent]:

@@ -1,7 +1,8 @@
-"""Collects the keyspace events of commands, and announces them after the commit.
+"""Collects the keyspace notifications of commands, and publishes them after the commit.
 
-Handlers know nothing of events. A table derives them from each command's words, reply and changes
-(``event_rules.py``). Each run of a command begins its events anew, so only those of the last run count.
+Handlers know nothing about events. ``run_command`` derives them from each command's arguments, reply and
+changes, using the table in ``event_rules.py``. A rerun discards the events of the previous run, so only those
+of the last run are published.
 """
 
 from __future__ import annotations
@@ -26,11 +27,14 @@ if TYPE_CHECKING:
     from sadik.node.data.records import Record
 
 _PART_COMMANDS: Final = ("sadik.dump", "sadik.fill")
-"""Parts of other commands. They cause no events even if their sender has events off, and names no origin."""
+"""Internal subcommands of key transfers, which emit no events without a ``Session.origin``.
+
+A sender that has keyspace notifications off sends no origin.
+"""
 
 
 class JobEvents:
-    """The events of a client's command, with those of the commands inside of it.
+    """The keyspace events of a client's command, including those of the commands nested in it.
 
     Attributes:
         of_run: The events of the latest run.
@@ -39,59 +43,63 @@ class JobEvents:
     def __init__(self, events: KeyEvents, job: Job) -> None:
         self.of_run: list[KeyEvent] = []
         self._events = events
-        # A long command changes its words from part to part.
+        # A long command replaces its arguments from part to part, so keep the original ones.
         self._words = job.arguments
         self._events_of_parts: list[KeyEvent] = []
 
-    def before(self, call: Call, own: Job) -> CommandEffect:
-        """Note the facts that a command may change, and that its events depend on."""
-        effect = CommandEffect(call, own, own.arguments if call.is_nested else self._words)
-        if own.writes and (rule := RULES.get(own.command.name)) is not None:
-            call.transaction.is_blind = own.is_blind
+    def before(self, call: Call, subject: Job) -> CommandEffect:
+        """Before a command runs, capture the state that it may change and that its events depend on."""
+        effect = CommandEffect(call, subject, subject.arguments if call.is_nested else self._words)
+        if subject.writes and (rule := RULES.get(subject.command.name)) is not None:
+            call.transaction.is_blind = subject.is_blind
             if "n" in self._events.classes or rule.asks_existence:
-                effect.absent = {key for key in [*own.keys, *own.written] if not effect.exists(key)}
+                effect.absent = {key for key in [*subject.keys, *subject.written] if not effect.exists(key)}
             if rule.state is not None:
                 effect.state = rule.state(effect)
         return effect
 
     def after(self, effect: CommandEffect, reply: Reply) -> None:
         """Add the events of a command that has run."""
-        own, origin = effect.job, effect.call.pipeline.session.origin
-        if origin is None and own.command.name in _PART_COMMANDS:
+        subject, origin = effect.job, effect.call.pipeline.session.origin
+        if origin is None and subject.command.name in _PART_COMMANDS:
             return
-        if own.writes and (rule := RULES.get(own.command.name)) is not None:
+        if subject.writes and (rule := RULES.get(subject.command.name)) is not None:
             effect.finish(reply, rule)
             is_idle = isinstance(reply, Partial) and not effect.records
-            found = [] if is_idle or (origin is not None and origin.event == "") else [*rule.events(effect)]
-            self.of_run += _with_new(effect, found) if "n" in self._events.classes else found
-        elif own.command.reads and not own.command.is_script and "m" in self._events.classes:
+            key_events = (
+                [] if is_idle or (origin is not None and origin.event == "") else [*rule.events(effect)]
+            )
+            self.of_run += _with_new(effect, key_events) if "n" in self._events.classes else key_events
+        elif subject.command.reads and not subject.command.is_script and "m" in self._events.classes:
             transaction = effect.call.transaction
-            missed = [key for key in own.keys if not transaction.is_found(transaction.key(key))]
+            missed = [key for key in subject.keys if not transaction.is_found(transaction.key(key))]
             self.of_run += [(key, "keymiss") for key in missed]
 
     def undo(self, count: int) -> None:
-        """Keep only the first events of the run."""
+        """Roll back the current run's events to the first ``count``."""
         del self.of_run[count:]
 
     def announce(self, bucket: bytes, job: Job, is_committed: bool) -> None:
-        """End a run. The parts of a long command give each event once, at the end."""
+        """Publish the events of a finished run. A long command publishes each once, after its last part."""
         is_undone = job.is_interrupted or (isinstance(job.result, Failure) and job.log_stop == job.log_first)
         if is_committed and not is_undone:
-            self._events_of_parts += [one for one in self.of_run if one not in self._events_of_parts]
+            self._events_of_parts += [
+                key_event for key_event in self.of_run if key_event not in self._events_of_parts
+            ]
         if is_committed and (job.is_interrupted or isinstance(job.result, Partial)):
             return
-        found, self._events_of_parts = self._events_of_parts, []
-        for key, event in found:
+        key_events, self._events_of_parts = self._events_of_parts, []
+        for key, event in key_events:
             self._events.announce(bucket, key, event)
 
 
 def _with_new(effect: CommandEffect, events: list[KeyEvent]) -> list[KeyEvent]:
-    """Put ``new`` before the events of a command, for each key that it has made."""
+    """Prepend the event ``new`` for each key that the command has created."""
     return [(key, "new") for key in effect.changed if key in effect.absent and effect.exists(key)] + events
 
 
 async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
-    """Run a command that consists of other commands, whose own events would have other names."""
+    """Run a command that is built from subcommands, and publish its events in place of theirs."""
     session, name = call.session, call.job.command.name
     # The client's node announces a relayed command.
     if name not in COMPOSED or (session.from_node and session.origin and session.origin.event == ""):
@@ -103,15 +111,15 @@ async def run_composed(call: Call, handler: AwaitedHandler) -> Reply:
     finally:
         session.origin = origin
     if reply != 0 and not isinstance(reply, Failure):
-        for one in COMPOSED[name](call):
-            call.server.node.events.announce(*one)
+        for notification in COMPOSED[name](call):
+            call.server.node.events.announce(*notification)
     return reply
 
 
 def name_authors(
     notices: ChangeNotices, transaction: Transaction, ran: Iterable[tuple[Pipeline, Job]]
 ) -> None:
-    """Report the records that a single NOLOOP client has written in a commit to that client's node."""
+    """Attribute committed records to the NOLOOP client that alone wrote them, and notify its node."""
     authors: dict[Record, int] = {}
     for pipeline, job in ran:
         client = 0 if pipeline.session.origin is None else pipeline.session.origin.client

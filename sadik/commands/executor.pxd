@@ -45,7 +45,10 @@ cdef class Executor:
     cpdef submit(self, Pipeline pipeline)
     cpdef enqueue(self, Pipeline pipeline)
     cpdef resume(self, Pipeline pipeline)
-    @cython.locals(pipeline=Pipeline, loops=dict, elsewhere=dict, loop=TransactionLoop, router=Router, job=Job, stage=dict)
+    @cython.locals(
+        pipeline=Pipeline, loops=dict, remote_runs=dict, loop=TransactionLoop, router=Router, job=Job,
+        stage=dict
+    )
     cpdef flush(self)
     @cython.locals(job=Job)
     cdef dict _stage(self, Router router, Pipeline pipeline)
@@ -55,9 +58,9 @@ cdef class Executor:
     cdef bint _is_returned_late(self, Pipeline pipeline, Job job) except -1
     @cython.locals(job=Job)
     cdef _finish(self, Pipeline pipeline)
-    @cython.locals(job=Job, count=Py_ssize_t, good=Py_ssize_t, command=Command, last=Command)
+    @cython.locals(job=Job, count=Py_ssize_t, succeeded=Py_ssize_t, command=Command, last=Command)
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
-    @cython.locals(figures=CommandFigures)
+    @cython.locals(command_stats=CommandFigures)
     cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
     @cython.locals(budget=ReplyBudget, begun_ns=int64_t)
     cdef _run_within_budget(self, Pipeline pipeline, Job job)

@@ -1,11 +1,16 @@
-"""Takes the commands of all clients, and hands them to a transaction here or to another node.
+"""The executor: dispatches the commands of all clients to a local transaction or to another node.
 
-The commands of one client are a ``Pipeline``. The router cuts it into stages. All stages that begin in one
-turn of the event loop share their transactions (``loop.py``) and their messages (``forwarding.py``). A
-command that a stage leaves without a reply is in the next stage. The first stage must pass ``entrance.py``.
+The RESP and HTTP front ends, and ``forwarding.py``, submit each client's commands as a ``Pipeline`` of jobs.
+The router splits a pipeline into *stages*: groups of commands that may be in flight together. All stages that
+start in one turn of the event loop share their transactions (``loop.py``) and their messages
+(``forwarding.py``). A command that has no reply after its stage is routed again in the next one. A pipeline
+must pass admission control (``entrance.py``) before its first stage.
 
-A command without keys runs when it is admitted. A command that waits, or that consists of other commands, has
-a task.
+A command without keys runs as soon as it is added. A command that blocks, or that is built from subcommands,
+runs in an asyncio task.
+
+A node *returns* a forwarded command by answering ``NOT_RUN``, after a process pause or a long wait. The
+sender, which knows whether the client is still waiting, then routes the command again.
 
 This module is compiled (``executor.pxd``).
 """
@@ -56,13 +61,13 @@ _UINT64_MAX: Final = (1 << 64) - 1
 
 
 class Executor:
-    """Runs the commands of a table for one server.
+    """Executes the commands of a command table for one server.
 
     Attributes:
-        commit_order: Keeps the messages and events of each key in the order of its commits.
-        forwarding: Sends commands to other nodes, and takes theirs.
-        taps: For traces and monitors. Each sees a client's pipeline when that has all of its replies, and
-            before one of its commands runs in a task.
+        commit_order: Keeps the pub/sub messages and events of each key in the order of its commits.
+        forwarding: Sends commands to other nodes, and receives theirs.
+        taps: Callbacks for traces and MONITOR. Each is called with a client's pipeline once all its replies
+            are known, and before one of its commands runs in a task.
     """
 
     def __init__(
@@ -90,7 +95,7 @@ class Executor:
     # Admission.
 
     def admit(self, session: Session, arguments: list[bytes]) -> Job:
-        """The job of a command that is a part of another command."""
+        """Check a subcommand that another command issues, and create its job."""
         return self.admission.admit(session, self.admission.find(arguments), arguments, False, False)
 
     def is_allowed(self, session: Session, arguments: Sequence[bytes]) -> bool | None:
@@ -125,6 +130,7 @@ class Executor:
         return True
 
     def _prepare(self, pipeline: Pipeline, job: Job) -> None:
+        """Decide how an admitted job runs: immediately, in a task, in a fast-path batch or in a stage."""
         command = job.command
         runs_alone = _runs_alone(command, job.arguments)
         pipeline.is_closed |= runs_alone
@@ -157,12 +163,12 @@ class Executor:
             pipeline.is_pending = True
 
     def _order_events(self, job: Job) -> None:
-        """Send a blind write with events to its key's coordinator, so that the events have one order."""
+        """Route a blind write that emits events to its key's coordinator, so that one node orders them."""
         if job.writes and self._services.events.of_fast_writes:
             job.need = COORDINATOR
 
     def _run_within_budget(self, pipeline: Pipeline, job: Job) -> Reply:
-        """Run a command without keys, and charge its reply. A spent budget closes the pipeline."""
+        """Run a keyless command and charge its reply to the budget. A spent budget closes the pipeline."""
         budget = pipeline.budget
         if budget.left <= 0 and budget.on_spent is None:
             return self._not_run()
@@ -209,12 +215,15 @@ class Executor:
             self._loop.call_soon(self._flush_due)
 
     def _returns(self, pipeline: Pipeline) -> bool:
-        """Return forwarded writes that a pause has interrupted to their sender; False if they continue."""
+        """Return forwarded writes to their sender if this process was paused since they arrived.
+
+        Returns False if the commands stay on this node.
+        """
         waking, on_spent = self._services.waking, pipeline.budget.on_spent
         if not (pipeline.session.from_node and on_spent and waking.has_paused_since(pipeline.begun_ns)):
             return False
         if pipeline.returns:
-            # The commands may stall this node themselves, and would go back and forth for ever.
+            # They were returned before. They may cause the pause themselves, and would bounce forever.
             return False
         jobs = [job for job in pipeline.jobs if job.reply is NOT_RUN]
         if any(map(_has_begun, jobs)) or not [job for job in jobs if job.writes]:
@@ -237,7 +246,7 @@ class Executor:
             self._queue.append(pipeline)
 
     def resume(self, pipeline: Pipeline) -> None:
-        """Note that a node has ended its part of a stage."""
+        """Record that one node has finished its share of a stage. After the last, resubmit the pipeline."""
         pipeline.open -= 1
         if not pipeline.open:
             self.submit(pipeline)
@@ -247,7 +256,7 @@ class Executor:
         self.flush()
 
     def flush(self) -> None:
-        """Begin the next stage of all pipelines that wait."""
+        """Start the next stage of every queued pipeline."""
         if not self._queue:
             return
         is_late = monotonic_ns(self._clock) > self._services.batches.awake_until_ns
@@ -256,7 +265,7 @@ class Executor:
             return
         queue, self._queue = self._queue, []
         loops: dict[tuple[object, ...], TransactionLoop] = {}
-        elsewhere: dict[NodeId, list[Run]] = {}
+        remote_runs: dict[NodeId, list[Run]] = {}
         router, batches = Router(self._server), None
         for pipeline in queue:
             stage = self._stage(router, pipeline)
@@ -269,20 +278,20 @@ class Executor:
                 pipeline.open += 1
                 if node is None:
                     self._loop_of(pipeline, jobs, loops).runs.append((pipeline, jobs))
-                elif node in elsewhere:
-                    elsewhere[node].append((pipeline, jobs))
+                elif node in remote_runs:
+                    remote_runs[node].append((pipeline, jobs))
                 else:
-                    elsewhere[node] = [(pipeline, jobs)]
+                    remote_runs[node] = [(pipeline, jobs)]
         if batches is not None:
             batches.submit()
-        if not elsewhere:
+        if not remote_runs:
             for loop in loops.values():
                 loop.start()
             return
-        # The questions of the loops share their frames with the forwarded commands.
+        # Coalesce the loops' validation requests and the forwarded commands into the same frames.
         self._services.peers.hold()
         try:
-            for node, runs in elsewhere.items():
+            for node, runs in remote_runs.items():
                 self._server.pubsub.before_forward(node)
                 self.forwarding.send(node, runs)
             for loop in loops.values():
@@ -291,7 +300,7 @@ class Executor:
             self._services.peers.flush()
 
     def _stage(self, router: Router, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
-        """The next commands of a pipeline, by node. Empty if it has ended, waits, or goes on in a task."""
+        """The next stage of a pipeline, by node. Empty if it has finished, waits, or moves to a task."""
         while (job := pipeline.next_job()) is not None:
             if pipeline.budget.left <= 0 and job.earlier is None and job.wait is None:
                 if pipeline.budget.on_spent is not None:
@@ -324,7 +333,10 @@ class Executor:
         return {}
 
     def _is_returned_late(self, pipeline: Pipeline, job: Job) -> bool:
-        """Refuse a command that has waited past its deadline, or return it after a long wait."""
+        """After a wait, fail a command that is past its deadline, or return it to its sender if late.
+
+        The result is True if the pipeline was returned.
+        """
         now_ns, on_spent = monotonic_ns(self._clock), pipeline.budget.on_spent
         pipeline.has_waited = 0 < pipeline.deadline_ns <= now_ns
         if pipeline.has_waited:
@@ -334,7 +346,7 @@ class Executor:
             on_spent
             and 2 * (now_ns - pipeline.begun_ns) > 5 * self._services.load.target_ns
             and may_return(pipeline)
-            and not any(map(_has_begun, [one for one in pipeline.jobs if one.reply is NOT_RUN]))
+            and not any(map(_has_begun, [other for other in pipeline.jobs if other.reply is NOT_RUN]))
         ):
             on_spent(pipeline)
             return True
@@ -374,7 +386,10 @@ class Executor:
         pipeline.done(pipeline)
 
     def _log_slow(self, pipeline: Pipeline, job: Job) -> None:
-        """Log a command where it has run. With the threshold 0, a node logs its own clients' commands."""
+        """Add a command to the slow log of the node that ran it.
+
+        With the threshold 0, a node logs only the commands of its own clients.
+        """
         if job.command is None:
             return
         is_inner, took_us = pipeline.is_part or pipeline.session.from_node, job.took_ns // 1000
@@ -382,9 +397,9 @@ class Executor:
             words = job.first_arguments or job.arguments
             self._slow_log.add(pipeline.session, words, took_us, wall_ms(self._clock))
         if job.took_ns > _STALL_NS and job.keys:
-            place = describe_key(pipeline.bucket, job.keys[0])
+            key_text = describe_key(pipeline.bucket, job.keys[0])
             self._services.load.note(
-                "large_command", f"{took_us // 1000} ms by {job.command.name.upper()} on {place}"
+                "large_command", f"{took_us // 1000} ms by {job.command.name.upper()} on {key_text}"
             )
 
     def _tap(self, pipeline: Pipeline) -> None:
@@ -395,7 +410,7 @@ class Executor:
 
     def _count(self, pipeline: Pipeline, jobs: list[Job], took_us: int) -> None:
         """Count commands that have run, all with the same latency."""
-        last, count, good = None, 0, 0
+        last, count, succeeded = None, 0, 0
         for job in jobs:
             command = job.command
             if command is None or job.reply is NOT_RUN:
@@ -407,24 +422,24 @@ class Executor:
             if type(job.reply) is Failure:
                 self._instruments.failed(command.name, job.reply, is_sent=bool(pipeline.session.id))
             else:
-                good += 1
+                succeeded += 1
             if job.inner is not None:
                 self._count(pipeline, job.inner, took_us)
         self._count_runs(last, count, took_us)
-        self._ok_replies.value += good
+        self._ok_replies.value += succeeded
 
     def _count_runs(self, command: Command | None, count: int, took_us: int) -> None:
         if command is not None:
-            figures = self._figures[command.name]
-            # A wait for an element is no work.
-            figures.observe(0 if command.blocks else took_us, count)
+            command_stats = self._figures[command.name]
+            # Time spent blocked on an element does not count as latency.
+            command_stats.observe(0 if command.blocks else took_us, count)
 
-    # Commands that come from no connection.
+    # Commands from HTTP requests, and subcommands of other commands.
 
     async def execute(
         self, session: Session, commands: Sequence[list[bytes]], *, is_part: bool = False
     ) -> list[Reply]:
-        """The replies of commands that run one after the other. Other clients may come between them."""
+        """Run commands in order and return their replies. Other clients' commands may interleave."""
         budget, at = ReplyBudget(self._server.limits.output_bytes_max, None), 0
         replies: list[Reply] = []
         while at < len(commands):
@@ -439,7 +454,7 @@ class Executor:
     async def run_jobs(
         self, session: Session, jobs: Sequence[Job], *, is_admitted: bool = True
     ) -> list[Reply]:
-        """The replies of parts of a command. Parts on different keys run side by side."""
+        """Run the subcommands of a command and return their replies. Different keys run in parallel."""
         pipeline = Pipeline(session, ReplyBudget(self._server.limits.output_bytes_max, None), _ignore, 0)
         pipeline.is_part, pipeline.begun_ns = True, monotonic_ns(self._clock)
         pipeline.is_admitted = is_admitted
@@ -492,7 +507,7 @@ class Executor:
         self.submit(pipeline)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a task that ends with the server."""
+        """Start a task that is cancelled when the server stops."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -1,4 +1,7 @@
-"""Runs the handler of a blocking command first, so that the command needs a task only if it must wait.
+"""Tries a blocking command's non-blocking handler first, so that it needs a task only if it must wait.
+
+``Executor`` calls ``try_first``. It installs a ``Job.then`` callback, which inspects the handler's reply and
+returns ``NOT_RUN`` to fall back to the task.
 
 This module is compiled (``first_try.pxd``).
 """
@@ -17,7 +20,7 @@ from sadik.kernels import typed
 
 
 def try_first(waiting: BlockedClients, session: Session, job: Job) -> None:
-    """Give a job to its handler, unless it is sure to wait."""
+    """Make a blocking job run its handler first, unless other clients already wait for its list."""
     if job.command.kind != typed.LIST:
         job.is_awaited, job.then = False, _wait_if_null
     elif not waiting.is_list_awaited(session.bucket, job.keys):
@@ -25,13 +28,13 @@ def try_first(waiting: BlockedClients, session: Session, job: Job) -> None:
 
 
 def _wait_if_null(job: Job, reply: Reply) -> Reply:
-    """The reply of a pop, unless the pop has found nothing. Its task then waits for an element."""
+    """Pass on the reply of a pop, or fall back to the task if the pop found nothing."""
     job.has_tried = reply is None or isinstance(reply, NoArray)
     return NOT_RUN if job.has_tried else reply
 
 
 def _after_list_pop(session: Session, job: Job, reply: Reply) -> Reply:
-    """The task also repeats a pop that was refused, and puts back the elements of a client that has gone."""
+    """Like ``_wait_if_null``, but the task also retries a rejected pop and undoes one for a lost client."""
     if isinstance(reply, list):
         look_at_client(session)
         if not session.is_lost:

@@ -1,4 +1,4 @@
-"""Limits the memory of a script or an EXEC, which holds all that it reads and writes until its end."""
+"""Limits the memory of a script or an EXEC, which retains all that it reads and writes until it ends."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from sadik.features.transactions.transaction import Transaction
 
 
 def check_script_memory(bytes_max: int, size: int) -> None:
-    """End a script that makes the node keep too many bytes. One string of Lua may become many copies."""
+    """Abort a script that makes the node retain too many bytes. One Lua string may be copied often."""
     if size > bytes_max:
         raise Unread(
             LimitReached(
@@ -27,22 +27,24 @@ def check_footprint(
     is_one_entry: bool,
     written_max: int = 0,
 ) -> int:
-    """End a step that holds too many bytes. Otherwise return the ``Transaction.size`` for the next check.
+    """Abort a script or EXEC that retains too many bytes.
 
     Args:
-        used_first, log_first: The lengths of the transaction's ``used`` and ``log`` before the step.
-        read_max: The limit for the stored values that the step has read or replaced.
-        is_one_entry: The writes must fit into one entry of an exact bucket.
-        written_max: For a script, whose writes can be much larger than its request.
+        used_first, log_first: The lengths of the transaction's ``used`` and ``log`` before the command.
+        read_max: The limit for the stored values that the command has read or replaced.
+        is_one_entry: The writes must fit into one replication entry of a strongly consistent bucket.
+        written_max: The limit for a script's writes, which can be much larger than its request; 0 for none.
+    Returns:
+        The ``Transaction.size`` at which to check again.
     Raises:
         Unread: With the error for the client.
     """
     transaction.shorten_log(log_first)
     read, written = 0, []
-    for owner in set(transaction.used[used_first:]):
-        elements = () if owner.collection is None else owner.collection.records
-        read += len(owner.first) + sum(len(one.first) for one in elements if not one.changed)
-        written += [len(one.stored) for one in (owner, *elements) if one.changed]
+    for key_record in set(transaction.used[used_first:]):
+        elements = () if key_record.collection is None else key_record.collection.records
+        read += len(key_record.first) + sum(len(element.first) for element in elements if not element.changed)
+        written += [len(record.stored) for record in (key_record, *elements) if record.changed]
     if read > read_max:
         raise Unread(transaction.store.too_much(read_max))
     if is_one_entry:
@@ -52,5 +54,5 @@ def check_footprint(
             raise Unread(failure) from None
     if written_max:
         check_script_memory(written_max, sum(written))
-    # The size of the transaction counts each state of a value. So it only says when to look again.
+    # ``transaction.size`` counts every intermediate version of a value, so it only schedules the next check.
     return transaction.size + min(transaction.read_bytes_max, max(read_max - read, read_max // 8))

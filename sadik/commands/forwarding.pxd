@@ -35,7 +35,7 @@ cdef class Forwarding:
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, session=Session, commands=list, clients=list)
     cdef list _clients_of(self, list runs, timeout_ms)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, answers=list, first=Py_ssize_t, at=Py_ssize_t)
-    cdef _take_replies(self, node, list runs, list replies, bint is_in_time, bint is_lost)
+    cdef _take_replies(self, node, list runs, list replies, bint may_retry, bint is_lost)
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, keys=dict, by_bucket=dict, fingerprints=list)
     cdef list _fingerprints_of(self, node, list runs)
     cdef _words_of(self, Job job, set scripts)

@@ -1,11 +1,18 @@
-"""Sends commands to the coordinator of their keys, and runs the commands that other nodes send.
+"""Command forwarding: sends commands to the node that the router chose, and runs those from other nodes.
 
-All commands of a turn for one node travel in one message, and their replies come back as values. A node runs
-the commands that it is sent, unless another node has taken over the key of an update.
+``Executor`` calls ``Forwarding.send``. All commands of a turn for one node travel in one message, with a
+``CallsOfClient`` per pipeline. The message also carries the sender's fingerprints of the keys, which may
+count as one of the R responses. The receiver runs the commands through its own executor, unless another node
+has taken over the key of an update. It answers with one reply value per command (``values.py``). ``NOT_RUN``
+as a reply tells the sender to route the command again.
 
-Commands for a silent node are held back until it answers or is passed over, so their outcome stays known. A
-node may refuse writes for reasons of its own, such as a full disk. If it has done nothing, another replica is
-tried. A read whose node fails is done from here.
+Failures are handled as follows:
+
+- Commands for an unresponsive (silent) node are held back until it responds or is demoted. They have not been
+  sent, so their outcome stays known.
+- A node may reject writes for local reasons, such as a full disk. If it has applied none of a client's
+  writes, the sender tries another replica.
+- If the node fails during a read, the sender runs the read itself, or routes it again.
 
 This module is compiled (``forwarding.pxd``).
 """
@@ -59,10 +66,10 @@ _FINGERPRINTED_KEYS_MAX: Final = 16
 _LENGTHY_MS: Final = 600_000
 """The timeout for a forwarded command in many parts. A broken link ends the wait sooner."""
 _MESSAGE_BYTES_MIN: Final = 64 << 20
-"""Links take messages of this size, however small version sets are."""
+"""Internode connections accept messages of this size, however low the limit on version sets is."""
 
 ReplyCallback: TypeAlias = "Callable[[list[Reply] | Exception], None]"
-"""Takes the replies of another node, or an error. ``Unavailable`` says if the commands may have run."""
+"""Receives another node's replies, or an error. ``Unavailable`` says if the commands may have run."""
 
 
 class PipelineRunner(Protocol):
@@ -78,13 +85,13 @@ class PipelineRunner(Protocol):
 
 
 class ForwardedCommands:
-    """The commands that another node has sent, until all have their replies.
+    """Tracks the commands of one forwarded message, and responds once all have their replies.
 
     Args:
-        payload_of: Makes the payload for ``answer``.
+        payload_of: Encodes the replies as the payload for ``answer``.
 
     Attributes:
-        left: The pipelines that have not ended, and one more until all have begun.
+        left: The number of unfinished pipelines, plus one until all have been submitted.
     """
 
     def __init__(self, payload_of: Callable[[list[Job]], bytes], answer: Answer) -> None:
@@ -124,20 +131,20 @@ class Forwarding:
         )
 
     def stop(self) -> None:
-        """Drop the replies to the messages under way, because their clients are gone."""
+        """Ignore the replies to messages still in flight, because their clients are gone."""
         self._is_stopped = True
 
     # The sender.
 
     def send(self, node: NodeId, runs: list[Run]) -> None:
-        """Have a node run some commands, and resume their pipelines then."""
+        """Forward commands to a node, and resume their pipelines when it has replied."""
         if self._services.peers.is_silent(node):
             self._hold_back(node, runs)
             return
         messages: dict[object, list[Run]] = {}
         for number, run in enumerate(runs):
             job = run[1][0]
-            # A message is answered as a whole, so a command with a time limit of its own travels alone.
+            # A message is answered as a whole, so a command with its own timeout travels alone.
             if job.options is not DEFAULT and job.options.timeout_ms is not None:
                 kind: object = number
             elif (is_lengthy := _is_lengthy(run[1])) or run[0].returns:
@@ -149,7 +156,7 @@ class Forwarding:
             self._send(node, part)
 
     def _hold_back(self, node: NodeId, runs: list[Run]) -> None:
-        """Have commands routed again once a silent node has answered, or the routes have changed."""
+        """Hold commands for an unresponsive node, and reroute them once it responds or routes change."""
         for pipeline, jobs in runs:
             pipeline.deadline_ns = pipeline.deadline_ns or self._services.batches.deadline_ns(jobs[0].options)
             release = partial(self._release, node, pipeline, jobs)
@@ -181,7 +188,7 @@ class Forwarding:
     def _on_replies(
         self, node: NodeId, runs: list[Run], halfway_ns: int, outcome: list[Reply] | Exception
     ) -> None:
-        """Handle the outcome of a message. Its commands are retried only in the first half of their time."""
+        """Handle the response to a message. Commands are retried only in the first half of the timeout."""
         if self._is_stopped:
             return
         if isinstance(outcome, list):
@@ -244,7 +251,7 @@ class Forwarding:
         return fingerprints
 
     def _take_replies(
-        self, node: NodeId, runs: list[Run], replies: list[Reply], is_in_time: bool, is_lost: bool
+        self, node: NodeId, runs: list[Run], replies: list[Reply], may_retry: bool, is_lost: bool
     ) -> None:
         first = 0
         for pipeline, jobs in runs:
@@ -254,7 +261,7 @@ class Forwarding:
                     answers[at], job.calls = reply.value
             job = jobs[0]
             pipeline.returns = min(pipeline.returns + 1, RETURNS_MAX) if answers[0] is NOT_RUN else 0
-            may_repeat = is_in_time and (type(answers[0]) is Failure or (len(jobs) > 1 and not job.writes))
+            may_repeat = may_retry and (type(answers[0]) is Failure or (len(jobs) > 1 and not job.writes))
             if not (may_repeat and self._should_retry(node, pipeline, jobs, answers, is_lost)):
                 pipeline.deadline_ns = 0
                 for at, job in enumerate(jobs):
@@ -264,14 +271,16 @@ class Forwarding:
             self._resume(pipeline)
 
     def _words_of(self, job: Job, scripts: set[bytes]) -> list[bytes]:
-        """A command for another node. That node may lack a script, so each message has its text once.
+        """The arguments to send for a command.
+
+        The receiver may lack a script, so the first EVALSHA of each script in a message becomes an EVAL.
 
         Args:
-            scripts: The names of the scripts that the message has already. This adds to them.
+            scripts: The SHA-1 digests of the scripts that the message already contains. Updated in place.
         """
         if job.inner is not None:
             return transactions.words_of(
-                job, [self._words_of(one, scripts) for one in transactions.step_commands(job)]
+                job, [self._words_of(inner_job, scripts) for inner_job in transactions.step_commands(job)]
             )
         if job.handler is not None:
             raise Unavailable("the key has got another coordinator in the middle of the command")
@@ -287,9 +296,9 @@ class Forwarding:
     def _should_retry(
         self, node: NodeId, pipeline: Pipeline, jobs: list[Job], replies: Sequence[Reply], is_lost: bool
     ) -> bool:
-        """Whether a node has done none of a client's commands, and another node can do them.
+        """Whether to route a client's commands again, because ``node`` ran none and another node can.
 
-        If the node has done one write, no other write may be repeated, because the order would change.
+        If ``node`` has applied one write, no other write may be retried, because that would reorder them.
         """
         writes = [(job, reply) for job, reply in zip(jobs, replies, strict=True) if job.writes]
         services = self._services
@@ -313,7 +322,7 @@ class Forwarding:
         if all(services.routing.holder(pipeline.bucket, key, pipeline.refusers) == node for key in keys):
             return False
         if node not in routes.avoided and any(job.need != REPLICA for job, _ in writes):
-            # Updates go elsewhere once the node has stepped aside. It does that after its own have ended.
+            # Updates are rerouted once the node has demoted itself, which it does after its own updates end.
             deadline_ns = (
                 monotonic_ns(self._services.clock)
                 + 2 * TICK_MS * 1_000_000
@@ -338,14 +347,14 @@ class Forwarding:
         )
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply:
-        """The reply of a given node to a command. Raises the errors of ``ReplyCallback``."""
+        """Run a command on a given node and return its reply. Raises the errors of ``ReplyCallback``."""
         timeout_ms += self._services.peers.limits.request_extra_ms
         clients = [CallsOfClient(bucket, 3, [words])]
         replies: list[Reply] = await result_of(partial(self._request, node, clients, timeout_ms, ()))
         return replies[0]
 
     async def relay(self, node: NodeId, session: Session, words: list[bytes]) -> Reply:
-        """Let a node run a client's command of many steps. The reply may be ``NOT_RUN``."""
+        """Hand a client's multi-step command to another node as a whole. The reply may be ``NOT_RUN``."""
         clients = [CallsOfClient(session.bucket, 3, [words], session.quorums, False, session.origin)]
         replies: list[Reply] = await result_of(partial(self._request, node, clients, _LENGTHY_MS, ()))
         return replies[0]
@@ -355,7 +364,7 @@ class Forwarding:
     def _return_calls(
         self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer
     ) -> None:
-        """Answer a message with writes without running it. Its sender retries for clients that still wait."""
+        """Answer ``NOT_RUN`` to a message that contains writes. The sender retries for waiting clients."""
         find = self._server.executor.admission.find
         commands = [words for client in clients for words in client.commands]
         rows = [_NODE_COMMANDS.get(words[0]) or find(words) for words in commands if words]
@@ -365,16 +374,16 @@ class Forwarding:
             self._run_calls(clients, sent, answer)
 
     def _run_calls(self, clients: list[CallsOfClient], sent: SentFingerprints | None, answer: Answer) -> None:
-        """Run the commands of a message, and answer their packed replies."""
+        """Run the commands of a forwarded message, and respond with their encoded replies."""
         message = ForwardedCommands(partial(_packed, clients, self._message_bytes_max), answer)
         count, pipelines, sessions = message.count, [], {}
         # The replies must fit into one message. The sender repeats the commands that have not run.
         budget, now_ns = ReplyBudget(REPLIES_BYTES, count), monotonic_ns(self._services.clock)
         for client in clients:
-            place = client.bucket, client.protocol, client.options, client.origin, client.is_monitored
-            if place not in sessions:
-                sessions[place] = Session.of_node(*place)
-            pipeline = Pipeline(sessions[place], budget, count, now_ns)
+            session_key = client.bucket, client.protocol, client.options, client.origin, client.is_monitored
+            if session_key not in sessions:
+                sessions[session_key] = Session.of_node(*session_key)
+            pipeline = Pipeline(sessions[session_key], budget, count, now_ns)
             pipeline.is_sent, pipeline.is_part, pipeline.sent = True, client.is_part, sent
             pipeline.owner, pipeline.returns = client, client.returns
             if client.left_ms:
@@ -411,7 +420,7 @@ def _is_lengthy(jobs: list[Job]) -> bool:
 
 
 def _unpack(node: NodeId, count: int, done: ReplyCallback, outcome: bytes | Exception) -> None:
-    """Hand on the replies to some commands, or the error of their message."""
+    """Decode the response to ``count`` commands, and pass the replies or the error to ``done``."""
     try:
         replies = _replies_in(node, count, outcome) if isinstance(outcome, bytes) else outcome
     except Exception as failure:  # noqa: BLE001  A bug must not leave clients without an answer.
@@ -430,7 +439,7 @@ def _replies_in(node: NodeId, count: int, payload: bytes) -> list[Reply]:
 
 
 def _packed(clients: list[CallsOfClient], bytes_max: int, jobs: list[Job]) -> bytes:
-    """The replies of commands for the node that has sent them. A link would drop a longer message."""
+    """Encode the replies for the sender in at most ``bytes_max``. A longer message would be dropped."""
     size = 0
     for job in jobs:
         size += size_of(job.reply)

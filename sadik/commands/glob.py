@@ -5,9 +5,9 @@ next byte as it is. The oddities are Redis' too: ``]`` always ends a set, so ``[
 set that is never closed ends with the pattern; a range may be given either way round. One differs: Redis
 compares range ends as signed bytes, here they are unsigned.
 
-Backtracking is what makes patterns with many stars slow. Between two stars stands a run of fixed length,
-so the leftmost place where it fits is as good as any later one: each run but the last is an atomic
-group, found once. Matching costs O(pattern * key) at worst.
+Backtracking is what makes patterns with many stars slow. The run of bytes between two stars has a fixed
+length, so its leftmost match is as good as any later one. Each run but the last is therefore an atomic group,
+which is matched once. Matching costs O(pattern * key) at worst.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Final
 from sadik.commands.session import CommandError
 
 PATTERN_BYTES_MAX: Final = 1024
-"""Longest pattern: compiling takes up to 30 us a byte, in which no other client is served."""
+"""The longest pattern. Compiling takes up to 30 us per byte, and blocks the event loop."""
 
 _ANY: Final = rb"[\x00-\xff]"
 _NONE: Final = rb"[^\x00-\xff]"
@@ -39,8 +39,8 @@ def matcher(pattern: bytes, *, ignore_case: bool = False) -> Callable[[bytes], o
     if not later:
         return re.compile(first).fullmatch
     *middle, last = later
-    found = b"".join(rb"(?>[\x00-\xff]*?%b)" % run for run in middle if run)
-    return re.compile(rb"%b%b[\x00-\xff]*%b" % (first, found, last)).fullmatch
+    middle_groups = b"".join(rb"(?>[\x00-\xff]*?%b)" % run for run in middle if run)
+    return re.compile(rb"%b%b[\x00-\xff]*%b" % (first, middle_groups, last)).fullmatch
 
 
 def _runs(pattern: bytes, ignore_case: bool) -> list[list[bytes]]:
@@ -66,7 +66,7 @@ def _runs(pattern: bytes, ignore_case: bool) -> list[list[bytes]]:
 
 
 def _set(pattern: bytes, at: int, ignore_case: bool) -> tuple[bytes, int]:
-    """The expression of the set that opens before ``at``, and the index behind its end."""
+    """Translate the ``[...]`` whose content starts at ``at``. Also returns the index after its end."""
     negated = pattern[at : at + 1] == b"^"
     at += negated
     members: set[int] = set()

@@ -1,4 +1,4 @@
-"""The commands that a node with a full memory refuses (``node/data/memory.py``)."""
+"""Decides which commands a node rejects at its memory limit (``node/data/memory.py``)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sadik.node.data.records import Record
 
 
 def check_growth(job: Job, changed: Sequence[Record], memory: MemoryLimit) -> None:
-    """Raise ``MemoryFull`` for a command that adds data. The caller undoes its changes."""
+    """Raise ``MemoryFull`` if memory is full and the command adds data. The caller rolls it back."""
     is_full = memory.is_full or any(record.dot_source in memory.full_terms for record in changed)
     if is_full and _grows(job, changed):
         raise memory.error()
@@ -21,7 +21,7 @@ def _grows(job: Job, changed: Sequence[Record]) -> bool:
 
     The flag ``denyoom`` decides, as in Redis. A script is judged by its changes, so it may release a lock.
     """
-    commands = [one.command for one in job.inner or (job,) if one.command is not None]
+    commands = [inner_job.command for inner_job in job.inner or (job,) if inner_job.command is not None]
     if any(command.grows and not command.is_script for command in commands):
         return True
     has_script = any(command.is_script for command in commands)

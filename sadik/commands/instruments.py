@@ -27,11 +27,12 @@ KINDS: Final = frozenset(
         *("BUSYGROUP", "BUSYKEY", "NOGROUP", "NOQUORUM", "UNBLOCKED"),
     ]
 )
-"""The error codes that nodes give."""
+"""The error codes that Sadik itself returns."""
 INVENTED_MAX: Final = 128
-"""The most further error codes that INFO counts by name. Scripts of clients may invent any number.
+"""The maximum number of other error codes that INFO counts by name. Scripts may invent any number.
 
-Such a code may be a stored value, and every user may read the metrics. So these count it as ERR.
+Such a code may be a stored value, and every user may read the Prometheus metrics. The metrics therefore count
+it as ERR.
 """
 _KIND: Final = re.compile(r"([A-Za-z][A-Za-z0-9_]{0,30}) ")
 
@@ -44,7 +45,7 @@ class RespInstruments:
 
     Attributes:
         client_errors: The HTTP server counts its errors there, too.
-        figures: By command, since the start or since CONFIG RESETSTAT.
+        figures: The statistics of each command, since startup or CONFIG RESETSTAT.
         slow_log: The commands that took longest, for SLOWLOG.
         operations_s, input_s, output_s: Commands, and bytes from and to clients, in the last whole second.
     """
@@ -129,11 +130,11 @@ class RespInstruments:
         """Count an error reply that was given ``count`` times.
 
         Args:
-            is_sent: False for a command of an HTTP request. Its client gets an answer that HTTP counts.
-                Also False for ``_OPERATOR_COMMANDS``.
+            is_sent: Count it in ``client_errors`` too. False for a command of an HTTP request, whose response
+                the HTTP server counts, and for ``_OPERATOR_COMMANDS``.
         """
-        found = _KIND.match(reply.value)
-        kind = "ERR" if found is None else found[1]
+        matched = _KIND.match(reply.value)
+        kind = "ERR" if matched is None else matched[1]
         if kind not in KINDS:
             if kind in self._invented or len(self._invented) < INVENTED_MAX:
                 self._invented[kind] += count
@@ -144,7 +145,7 @@ class RespInstruments:
             self.client_errors.add(kind, count)
 
     def refuse_connection(self, reply: Failure) -> None:
-        """Count a connection for which there is no room. Its error has the code of Redis, which is ERR."""
+        """Count a connection rejected at the connection limit. As in Redis, its error code is ERR."""
         self.refused.value += 1
         self.error(reply, is_sent=False)
         self.client_errors.add(Overloaded.code)
@@ -152,21 +153,21 @@ class RespInstruments:
     # For INFO.
 
     def rate(self, now_ns: int) -> None:
-        """Measure commands and bytes a second since the last call."""
-        figures = (now_ns, self.commands_processed, self.bytes_in.value, self.bytes_out.value)
+        """Update the rates of commands and bytes per second, over the time since the last call."""
+        totals = (now_ns, self.commands_processed, self.bytes_in.value, self.bytes_out.value)
         seconds = (now_ns - self._rated[0]) / 1e9
         if seconds > 0:
             # CONFIG RESETSTAT may have come in between.
             self.operations_s, self.input_s, self.output_s = (
                 max(now - before, 0) / seconds
-                for now, before in zip(figures[1:], self._rated[1:], strict=True)
+                for now, before in zip(totals[1:], self._rated[1:], strict=True)
             )
-        self._rated = figures
+        self._rated = totals
 
     @property
     def commands_processed(self) -> int:
         """Commands that ran since the start, or since CONFIG RESETSTAT."""
-        return sum(figures.calls for figures in self.figures.values())
+        return sum(stats.calls for stats in self.figures.values())
 
     def errors(self, *, with_invented: bool = True) -> dict[str, int]:
         """The error replies by code, since the start or since CONFIG RESETSTAT.
@@ -174,10 +175,10 @@ class RespInstruments:
         Args:
             with_invented: Names the codes that scripts have invented. Otherwise they count as ERR.
         """
-        found = {code: self.since_reset(child) for (code,), child in self._errors.children()}
+        counts = {code: self.since_reset(child) for (code,), child in self._errors.children()}
         if with_invented and self._invented:
-            found |= {"ERR": found["ERR"] - self._invented.total(), **self._invented}
-        return {code: count for code, count in found.items() if count}
+            counts |= {"ERR": counts["ERR"] - self._invented.total(), **self._invented}
+        return {code: count for code, count in counts.items() if count}
 
     def since_reset(self, counter: CounterChild) -> int:
         """A counter's growth since the start or since CONFIG RESETSTAT."""

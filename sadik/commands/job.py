@@ -1,5 +1,7 @@
 """``Job``, one command from its admission to its reply, and ``Pipeline``, the jobs of one client.
 
+These two classes hold the state that the executor, the router, forwarding and the transaction loop share.
+
 This module is compiled (``job.pxd``).
 """
 
@@ -18,45 +20,45 @@ from sadik.kernels import collection_index as kernel
 from sadik.node.quorums.options import DEFAULT
 
 JOBS_MAX: Final = 512
-"""The most commands of one client that are under way together."""
+"""The maximum number of one client's commands in flight."""
 REPLIES_BYTES: Final = 1 << 20
 """A pipeline pauses after this many bytes of replies, until the client has read them."""
 
 Operation = tuple[int, bytes, Callable[[bytes], Reply]]
-"""A kind and payload for a batch, and a function that turns the answer into a reply, or ``NOT_RUN``."""
+"""A fast-path operation: its kind, its payload, and a function from its result to a reply or ``NOT_RUN``."""
 
 
 class Job:
     """The state of one command, from its admission to its reply.
 
     Attributes:
-        command: None for a command that is refused, or queued by MULTI. It has its reply already.
-        keys: The keys in the order of their positions, repetitions included.
-        written: The keys whose coordinators must run the command. For a read that is its first key.
-        need: ``Command.need`` for these arguments.
-        operation: A get or put that has not been in a batch yet (``context_batches.py``).
-        reply: ``NOT_RUN`` until the command has ended.
+        command: None for a command that was rejected, or queued by MULTI. Such a job already has its reply.
+        keys: The keys in the order of their positions, including duplicates.
+        written: The keys by which the command is routed: those that it writes, or the first key of a read.
+        need: The routing requirement (``Command.need``) for these arguments.
+        operation: A get or put that has yet to be tried in a fast-path batch (``context_batches.py``).
+        reply: ``NOT_RUN`` until the command has finished.
         node: The node that the router has chosen; None for this node.
         is_awaited: The command runs in a task (``Command.awaited``).
-        has_tried: The handler of a pop has found no element.
-        unwanted: The reply of a pop whose client has gone. Its task puts the elements back.
-        wait: Work that must end before the command runs again.
+        has_tried: The non-blocking handler of a blocking command has run, and found no element.
+        unwanted: The reply of a pop whose client has disconnected. The task pushes the elements back.
+        wait: A coroutine function that the executor awaits before it routes the command again.
         handler: The handler of the next part of a long command.
-        earlier, done: The replies of the parts that are done, and a text on their writes.
-        first_arguments: The client's words, if a later part has other ``arguments``.
-        calls: The commands that its scripts have called, if a monitor sees them (``monitor_text.py``).
-        inner, watched: The commands of an EXEC, and the marks of its watched keys.
-        then: Turns the reply into the client's reply. It gives ``NOT_RUN`` if a task must run the command.
-        answers: The results of ``Call.fetched``.
-        loaded: By digest, the collections that were loaded for the command.
-        begun_ms, seed: The time and the random numbers that a script sees. They are the same in each run, so
-            that each run asks for the same data.
-        result, log_first, log_stop, used_first, used_stop: The outcome of the latest run, and its places in
-            the transaction's ``log`` and ``used``.
-        disk_waits: How often the command has waited for cold records.
+        earlier, done: The replies of the completed parts, and a description of their writes for errors.
+        first_arguments: The client's original arguments, because later parts may replace ``arguments``.
+        calls: The commands that its scripts have called, recorded only for MONITOR (``monitor_text.py``).
+        inner, watched: For EXEC, the queued commands and the marks of the watched keys (``watching.py``).
+        then: Post-processes the final reply. It returns ``NOT_RUN`` if a task must run the command instead.
+        answers: The cached results of ``Call.fetched``.
+        loaded: The collections that were loaded for the command, by key digest.
+        begun_ms, seed: The time and the random seed that a script sees. They stay the same across reruns, so
+            that each run reads the same data.
+        result, log_first, log_stop, used_first, used_stop: The outcome of the latest run, and its index
+            ranges in the transaction's ``log`` (writes) and ``used`` (accessed keys).
+        disk_waits: How often the command has waited for records that were not in the page cache.
         took_ns: The duration of its longest run on this node.
-        is_interrupted: The result is an exception that has ended the run.
-        later: Commands that follow the commit: messages, and deletes of keys that other nodes hold.
+        is_interrupted: ``result`` is the exception that aborted the run, and not a reply.
+        later: Commands to run after the commit: PUBLISH, and deletes of keys outside the commit.
         events: Its ``JobEvents``; None while keyspace notifications are off.
     """
 
@@ -102,7 +104,7 @@ class Job:
         self.loaded = None
 
     def finish(self, reply: Reply) -> None:
-        """End the command with the reply of its last part."""
+        """Finish the command with the reply of its last part, merged with those of earlier parts."""
         if self.earlier is not None:
             assert self.command.combine is not None, f"{self.command.name} has run in parts"
             reply = self.command.combine([*self.earlier, reply])
@@ -118,10 +120,10 @@ class Job:
 
 
 class ReplyBudget:
-    """The bytes that are left for a pipeline's replies. A short request may ask for a huge reply.
+    """The number of bytes left for a pipeline's replies. A short request may ask for a huge reply.
 
     Attributes:
-        on_spent: Called if commands are left when the bytes are spent. None refuses these commands.
+        on_spent: Called if commands remain when the budget is spent. If it is None, these commands fail.
     """
 
     def __init__(self, left: int, on_spent: Callable[[Pipeline], None] | None) -> None:
@@ -130,34 +132,35 @@ class ReplyBudget:
 
 
 class Pipeline:
-    """Commands of one client in one bucket. Each command sees the changes of the earlier ones on its keys.
+    """Commands of one client in one bucket. Each command sees the earlier ones' changes to its keys.
 
     Attributes:
-        owner: Any object that the maker of the pipeline wants to attach.
-        sent: The fingerprints that have come with forwarded commands.
-        refusers: The nodes that have refused writes for reasons of their own.
-        returns: How often the coordinator has returned the next command without running it.
-        queue: The ``RequestQueue`` whose window has the commands.
-        is_admitted: The commands have passed admission control, or are parts of a request that has.
-        has_queued: The commands had to wait for their admission.
+        owner: Any object that the creator of the pipeline wants to attach.
+        sent: The fingerprints that the sender has piggybacked on forwarded commands.
+        refusers: The nodes that have rejected writes for local reasons, such as a full disk.
+        returns: How many times in a row the coordinator has returned the next command without running it.
+        queue: The ``RequestQueue`` in whose window the pipeline is counted.
+        is_admitted: The commands have passed admission control, or are subcommands of a request that has.
+        has_queued: The commands had to wait in admission control.
         has_waited: The next command has waited for other commands, or for the disk.
         done: Called once all commands have their replies.
-        begun_ns: Monotonic time at which the commands came.
+        begun_ns: Monotonic time at which the commands arrived.
         ended_ns: Monotonic time at which the last command of a client got its reply; 0 before that.
-        deadline_ns: The end of the time for the commands under way; 0 if none is under way.
-        at: All commands before this one have their replies.
-        shown: Monitors have seen all commands before this one.
-        open: The number of nodes that are running some of the commands.
-        send: Sends a part of a long reply, and returns when the client has read the part. None if replies do
-            not go straight to the client.
-        may_wait: A command may wait for an element.
-        is_sent: Another node has sent the commands, so they run here whichever node coordinates their keys.
-        is_part: The commands are parts of other commands, which the metrics count as a whole.
-        is_ordered: Commands on different keys keep their order, too, even on different nodes.
-        is_held: The budget was spent once, so only neighbours run together.
+        deadline_ns: The deadline of the commands in flight; 0 if there are none.
+        at: All jobs before this index have their replies.
+        shown: All jobs before this index have been sent to monitors.
+        open: The number of nodes that have not yet finished their share of the current stage.
+        send: Sends a chunk of a long reply, and returns when the client has read it. None if replies do not
+            go straight to the client.
+        may_wait: Blocking commands may block.
+        is_sent: Another node has forwarded the commands, so they run here whichever node coordinates their
+            keys.
+        is_part: The commands are subcommands. The metrics count only the command that issued them.
+        is_ordered: Commands on different keys keep their order too, even on different nodes.
+        is_held: The reply budget was spent once, so a stage now contains only adjacent commands.
         is_closed: No further command may be added.
         has_watches: The commands are WATCH and UNWATCH. Others must not run before the marks are known.
-        is_pending: Some command has got no reply at its admission.
+        is_pending: At least one command was not answered immediately when it was added.
     """
 
     def __init__(
@@ -193,4 +196,4 @@ class Pipeline:
 
 
 Run = tuple[Pipeline, list[Job]]
-"""A pipeline, with those of its commands that one node runs together."""
+"""A pipeline, with those commands of its current stage that go to the same node."""

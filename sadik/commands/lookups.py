@@ -1,7 +1,7 @@
-"""The keys that count as hits and misses.
+"""Decides which keys count towards the keyspace hits and misses.
 
 As in Redis, a read counts each of its keys once, whichever elements it names. A write counts only the keys
-that Redis opens for reading. Reads that Sadik sends on its own behalf count nothing.
+that Redis opens for reading. Sadik's internal reads are not counted.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _WRITING_OPERATIONS: Final = frozenset({b"SET", b"INCRBY"})
 
 
 def _sources(words: list[bytes]) -> list[bytes]:
-    """The keys that follow a destination and their number. The handler refuses a wrong number."""
+    """The source keys of ``destination numkeys key...``. The handler rejects an invalid ``numkeys``."""
     return words[3 : 3 + int(words[2][:18])] if words[2].isdigit() else []
 
 
@@ -40,11 +40,11 @@ _CHOICES: Final[dict[str, KeyChoice]] = {
     "eval_ro evalsha_ro memory|usage sadik.dump sadik.entries": lambda words: [],
 }
 COUNTED_KEYS: Final = {name: choice for names, choice in _CHOICES.items() for name in names.split()}
-"""Picks the counted keys from the arguments, for commands whose flag ``readonly`` does not decide."""
+"""For commands where the flag ``readonly`` does not decide, a function that picks the counted keys."""
 
 
 def uncounted(session: Session) -> Session:
-    """A session for internal reads, which no node counts. It is not for writes, which would lose events."""
+    """A session for internal reads, which no node counts. Writes in it would lose their events."""
     internal = session.for_parts(session.protocol)
     internal.origin = CallOrigin(event="")
     return internal

@@ -41,7 +41,7 @@ cdef class TransactionLoop:
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, deadline_ns=int64_t)
     cpdef start(self)
     @cython.locals(transaction=Transaction)
-    cpdef _go_on(self, bint is_same)
+    cpdef _go_on(self, bint is_confirmed)
     cdef bint _is_routed(self) except -1
     @cython.locals(transaction=Transaction)
     cdef _run(self)
@@ -55,12 +55,12 @@ cdef class TransactionLoop:
     @cython.locals(pipeline=Pipeline, job=Job, jobs=list, size=Py_ssize_t, bytes_max=Py_ssize_t, replies_max=Py_ssize_t, is_long=bint, is_full=bint, number=Py_ssize_t, begun_ns=int64_t, before_ns=int64_t, now_ns=int64_t, ahead=Py_ssize_t)
     cdef _run_jobs(self, Transaction transaction)
     @cython.locals(holder=TransactionLoop)
-    cdef TransactionLoop _holder_of(self, Py_ssize_t mark)
+    cdef TransactionLoop _holder_of(self, Py_ssize_t savepoint)
     @cython.locals(holder=TransactionLoop)
     cdef bint _wait_for_holder(self) except -1
     @cython.locals(transaction=Transaction, pipeline=Pipeline, job=Job, has_failures=bint, instruments=RespInstruments, at=Py_ssize_t)
     cpdef _on_told(self, outcome)
-    @cython.locals(mark=Py_ssize_t, memory=MemoryLimit)
+    @cython.locals(savepoint=Py_ssize_t, memory=MemoryLimit)
     cdef _step(self, Transaction transaction, Pipeline pipeline, Job job)
     cdef _answer(self, Pipeline pipeline, Job job, result)
     @cython.locals(pipeline=Pipeline)

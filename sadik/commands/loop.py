@@ -1,14 +1,18 @@
-"""The way of every command on keys: run, ask, commit, tell.
+"""The optimistic transaction loop, which executes every data command: run, ask, commit, tell.
 
-1. **Run** the commands in order, on one transaction. The run leaves no trace in the node.
-2. **Ask** replicas for all that the run has read. If they bring news, run again. Nothing is asked twice.
-   Forwarded commands may bring their sender's answer along.
-3. **Commit** if the own replica still has what the run has read. Otherwise run again.
-4. **Tell** the replicas, and answer once enough of them have the writes.
+``Executor`` creates one ``TransactionLoop`` for a group of commands in the same turn and bucket. The steps
+that involve other nodes are delegated to the bucket's ``Replication``.
 
-A script's keys may depend on its data, such as the id of a job. So commands that must ask a second time
-*hold* the keys that they write. Later commands that write these keys wait, and then run together. So do
-the commands that a run has no time for.
+1. **Run** the handlers in order, in one transaction. A run has no side effects on the node.
+2. **Ask** (validate): read from the replicas everything that the run has read. If they have newer data,
+   rerun. Each item is requested only once. Forwarded commands may carry their sender's response.
+3. **Commit** if the data that the run has read is unchanged on the local replica. Otherwise rerun.
+4. **Tell** (replicate): send the writes to the replicas, and reply once a quorum has stored them.
+
+A script's keys may depend on its data, such as the id of a job, so under contention it could rerun forever. A
+loop that must validate a second time therefore *holds* (locks) the keys that it writes, until its commit.
+Other loops that write these keys move their commands to the holder's *backlog*. Commands that exceed the size
+or time limit of a run go there too. After the commit, the backlog is rerouted and runs together.
 
 This module is compiled (``loop.pxd``).
 """
@@ -45,16 +49,16 @@ from sadik.node.quorums.options import RequestOptions
 from sadik.storage.cold_reads import WAITS_MAX, ColdRead
 
 _CHANGES_MAX: Final = 2048
-"""The most changes in one run. It then takes no further command, so other clients get a turn."""
+"""A run with more changes than this takes no further command, so that other clients get a turn."""
 _RUN_NS: Final = 10_000_000
 """A run ends after this time if its last command is a script or a transaction, and else after twice that."""
 _LOAD_TARGETS: Final = 3
-"""A forwarded command holds up its message for this many target latencies while it waits for the disk."""
+"""A forwarded command waits at most this many target latencies for the disk, as it delays its message."""
 _SAMPLED_RUNS: Final = 64
 _AHEAD_KEYS: Final = 64
-"""About this many keys are read together. Their data then stays in the processor's cache."""
+"""About this many keys are read ahead together, so that their data stays in the CPU cache."""
 _AHEAD_KEYS_OF_COMMAND: Final = 4
-"""A script may name many keys, and use few."""
+"""The limit per command for reading ahead. A script may name many keys, and use few."""
 _FETCHED_KEYS_MAX: Final = 4096
 _WAITS_MAX: Final = WAITS_MAX
 _COORDINATOR: Final = COORDINATOR
@@ -62,14 +66,14 @@ TIMED_OUT: Final = "the time was over before the command had all of its data; no
 
 
 class TransactionLoop:
-    """Takes some commands of one bucket through the steps run, ask, commit and tell.
+    """Takes a group of commands in one bucket through the steps run, ask, commit and tell.
 
     Args:
-        holders: By the digest of a key, the loop that holds it. All loops of a node share this.
-        resume: Gets each pipeline when the loop has ended. Commands without a reply must be routed again.
+        holders: The lock table: the loop that holds each key, by key digest. All loops of a node share it.
+        resume: Called with each pipeline when the loop has ended. Unanswered commands must be rerouted.
 
     Attributes:
-        runs: The commands.
+        runs: The commands, grouped by pipeline.
     """
 
     def __init__(
@@ -115,20 +119,21 @@ class TransactionLoop:
             for job in jobs:
                 self._is_update |= job.writes and job.need >= _COORDINATOR
             if pipeline.sent is not self._sent:
-                # Fingerprints count only for commands that had begun before the sender read its copies.
+                # Piggybacked fingerprints count only for commands that began before the sender read its
+                # replica.
                 self._sent = None
             pipeline.deadline_ns = pipeline.deadline_ns or deadline_ns
             self._deadline_ns = max(self._deadline_ns, pipeline.deadline_ns)
         self._go_on(False)
 
-    def _go_on(self, is_same: bool) -> None:
-        """Take the next steps, as far as they need no other node.
+    def _go_on(self, is_confirmed: bool) -> None:
+        """Advance the loop until it has to wait for another node, or has ended.
 
         Args:
-            is_same: The replicas have the data that the latest run has read.
+            is_confirmed: The replicas have confirmed the data that the latest run has read.
         """
         try:
-            if is_same and self._is_valid():
+            if is_confirmed and self._is_valid():
                 self._commit()
                 return
             while self._is_routed():
@@ -161,7 +166,7 @@ class TransactionLoop:
         self._end()
 
     def _is_routed(self) -> bool:
-        """Whether this node is still the right one for the commands."""
+        """Whether the routing state is unchanged since the loop began, so the commands still belong here."""
         if self._services.replication_of(self._bucket) is not self._replication:
             return False
         state = self._replication.state(self._store.bucket(self._bucket))
@@ -194,7 +199,7 @@ class TransactionLoop:
                 before_ns, now_ns = now_ns, monotonic_ns(self._store.clock)
                 job.took_ns = max(job.took_ns, now_ns - before_ns)
                 if is_long and self._holder_of(job.log_first) is not None:
-                    # All commands will wait, so the others would run in vain.
+                    # All commands will move to the holder's backlog, so running the others is wasted work.
                     return
                 self._ran.append(job)
                 self._ran_in.append(pipeline)
@@ -207,7 +212,8 @@ class TransactionLoop:
                     or len(self._ran) == self._ran_max
                     or now_ns - begun_ns > (_RUN_NS if is_long else 2 * _RUN_NS)
                 ):
-                    # A later run takes no more commands, because these would need another question.
+                    # A rerun takes no more commands than this run, because they would need another
+                    # validation.
                     self._ran_max = len(self._ran)
                     self._backlog[:0] = self.runs[number + 1 :]
                     del self.runs[number + 1 :]
@@ -218,7 +224,7 @@ class TransactionLoop:
                     break
 
     def _read_ahead(self, transaction: Transaction, number: int) -> int:
-        """Read the keys of some runs, from run ``number`` on. Returns the number of the next run."""
+        """Prefetch the keys of ``runs`` from index ``number`` on. Returns the first index not covered."""
         keys: list[bytes] = []
         while number < len(self.runs) and len(keys) < _AHEAD_KEYS:
             for job in self.runs[number][1]:
@@ -234,8 +240,8 @@ class TransactionLoop:
         return number
 
     def _step(self, transaction: Transaction, pipeline: Pipeline, job: Job) -> None:
-        """Run one command of a client. Its result is a reply, or the exception that has interrupted it."""
-        mark = job.log_first = transaction.begin_step()
+        """Run one client command. ``job.result`` becomes its reply, or the exception that aborted it."""
+        savepoint = job.log_first = transaction.begin_step()
         job.used_first = len(transaction.used)
         job.later, job.calls, job.is_interrupted = None, None, False
         transaction.loaded = job.loaded
@@ -250,14 +256,14 @@ class TransactionLoop:
             self._store.cold_reads.defers = False
         try:
             job.result = run_command(self._server, pipeline, pipeline.session, transaction, job, job)
-            if transaction.copies.refused and (failure := transaction.refusal_of(mark)) is not None:
+            if transaction.copies.refused and (failure := transaction.refusal_of(savepoint)) is not None:
                 raise failure if isinstance(failure, Misrouted) else Unread(failure)
-            if len(transaction.log) > mark:
+            if len(transaction.log) > savepoint:
                 memory = self._store.memory
                 if memory.is_full or memory.full_terms:
-                    check_growth(job, transaction.log[mark:], memory)
+                    check_growth(job, transaction.log[savepoint:], memory)
         except Exception as error:  # noqa: BLE001  One command must not fail the others.
-            transaction.undo(mark)
+            transaction.undo(savepoint)
             transaction.hits, transaction.misses = hits, misses
             job.later = None
             if isinstance(error, Unread):
@@ -275,10 +281,10 @@ class TransactionLoop:
 
     # Ask.
 
-    def _holder_of(self, mark: int) -> TransactionLoop | None:
-        """Another loop that holds a key which the run has written since a mark."""
+    def _holder_of(self, savepoint: int) -> TransactionLoop | None:
+        """Another loop that holds a key which the run has written since ``savepoint``, or None."""
         if self._holders:
-            for record in self._transaction.keys_written(mark, len(self._transaction.log)):
+            for record in self._transaction.keys_written(savepoint, len(self._transaction.log)):
                 holder = self._holders.get(record.digest, self)
                 if holder is not self:
                     return holder
@@ -295,6 +301,7 @@ class TransactionLoop:
         return True
 
     def _ask(self) -> None:
+        """Request validation from the replicas. On a repeat, or with a backlog, lock the written keys."""
         transaction, copies = self._transaction, self._copies
         if copies.asks or self._backlog:
             for record in transaction.keys_written(0, len(transaction.log)):
@@ -306,22 +313,22 @@ class TransactionLoop:
             transaction, self._options, self._deadline_ns, self._on_answers, self._is_update
         )
 
-    def _on_answers(self, is_same: bool) -> None:
+    def _on_answers(self, is_confirmed: bool) -> None:
         copies = self._copies
         if copies.failed:
             for failure in copies.failed.values():
                 drop_traceback(failure)
         if monotonic_ns(self._store.clock) >= self._deadline_ns:
             if copies.failed and (copies.asked or copies.compared) and not self._is_renewed:
-                # The silent replicas of some keys have taken the time of the other keys.
+                # Unresponsive replicas of some keys have used up the time of the other keys. Extend it once.
                 self._is_renewed, self._deadline_ns = True, self._batches.deadline_ns(self._options)
             elif copies.late is None:
                 copies.late = Unavailable(TIMED_OUT)
         if copies.asks > 2:
-            # Answers may come at once, and other clients must get a turn between the runs.
-            asyncio.get_running_loop().call_soon(self._go_on, is_same)
+            # Responses may arrive synchronously, and other clients must get a turn between the reruns.
+            asyncio.get_running_loop().call_soon(self._go_on, is_confirmed)
         else:
-            self._go_on(is_same)
+            self._go_on(is_confirmed)
 
     def _is_valid(self) -> bool:
         """Whether the latest run is still valid. A run without writes is valid as of the time it ran."""
@@ -339,13 +346,14 @@ class TransactionLoop:
             self._go_on(False)
 
     def _commit_or_note_refusal(self) -> bool:
-        """Commit the latest run. After a refusal the next run gives the error to the commands concerned."""
+        """Commit the latest run. Returns False if it is rejected; the rerun then fails those commands."""
         if (
             self._is_update
             and not self._has_polled
             and monotonic_ns(self._store.clock) > self._batches.awake_until_ns
         ):
-            # The node has stood still. Two turns later it has read the links, which may tell of a takeover.
+            # The process was paused. Wait two turns, until it has read the messages that may report a
+            # takeover.
             self._has_polled, call_soon = True, asyncio.get_running_loop().call_soon
             if not self._services.waking.holds(partial(self._go_on, True)):
                 call_soon(call_soon, self._go_on, True)
@@ -375,6 +383,7 @@ class TransactionLoop:
             ordered.cancel()
 
     def _on_told(self, outcome: CommitOutcome) -> None:
+        """Reply to the commands of the committed run, once the outcome of its replication is known."""
         try:
             transaction = self._transaction
             transaction.on_commit()
@@ -396,6 +405,7 @@ class TransactionLoop:
         self._end()
 
     def _failure_of(self, job: Job, outcome: CommitOutcome) -> SadikError | None:
+        """The replication error that affects a command, or None."""
         written = self._transaction.keys_written(job.log_first, job.log_stop)
         for record in written:
             if record.digest in outcome.of_writes:
@@ -429,7 +439,7 @@ class TransactionLoop:
             job.finish(result)
 
     def _interrupt(self, pipeline: Pipeline, job: Job, cause: Exception) -> None:
-        """Prepare the next run of a command."""
+        """Handle the exception that aborted a command, so that its next run can succeed."""
         if isinstance(cause, Misrouted):
             retry(pipeline, job, cause, monotonic_ns(self._store.clock))
         elif isinstance(cause, Unloaded):
@@ -454,9 +464,9 @@ class TransactionLoop:
     # The end.
 
     def _release(self) -> None:
-        """Give up the held keys. The backlog is routed again, so its commands run together."""
-        for place in self._held:
-            del self._holders[place]
+        """Unlock the held keys, and reroute the backlog so that its commands run together."""
+        for key_digest in self._held:
+            del self._holders[key_digest]
         if self._held:
             self._held = []
         if self._backlog:
@@ -472,13 +482,13 @@ class TransactionLoop:
         self._release()
         for pipeline, _ in self.runs:
             self._resume(pipeline)
-        # The replies have left, so no client waits for this.
+        # The replies have been sent, so no client waits for this cleanup.
         if self._transaction is not None:
             self._transaction.release()
 
 
 def retry(pipeline: Pipeline, job: Job, cause: Misrouted, now_ns: int) -> None:
-    """Have a misrouted command routed again after a tick, or fail it if its time is over."""
+    """Reroute a misrouted command after one tick, or fail it if that would pass its deadline."""
     pipeline.is_sent = False
     if now_ns + TICK_MS * 1_000_000 >= pipeline.deadline_ns > 0:
         job.finish(refusal(cause))
@@ -498,7 +508,7 @@ def _deletes_later(job: Job) -> bool:
 
 
 def _report_backlog(load: LoadMonitor, backlog: list[Run]) -> None:
-    """Mark the node as busy if a backlog is old, and name a key that most of its commands have."""
+    """Mark the node as busy if a backlog is old, and report a hot key if most of its commands share one."""
     oldest = backlog[0][0]
     if 2 * (monotonic_ns(load.clock) - oldest.begun_ns) > load.target_ns:
         load.note_backlog()
@@ -509,7 +519,7 @@ def _report_backlog(load: LoadMonitor, backlog: list[Run]) -> None:
 
 
 def may_return(pipeline: Pipeline) -> bool:
-    """True if forwarded commands that have waited may go back to their sender, which knows their clients."""
+    """True if delayed forwarded commands may be returned to their sender, which sees clients time out."""
     return _has_sender_deadline(pipeline) and pipeline.returns < RETURNS_MAX
 
 
@@ -520,14 +530,14 @@ def _has_sender_deadline(pipeline: Pipeline) -> bool:
 async def _wait_for_disk(
     server: Services, pipeline: Pipeline, read: Callable[[], Coroutine[Any, Any, None]]
 ) -> None:
-    """Wait for a long read. The deadline stays only if another node waits no longer than that."""
+    """Wait for a disk read. The deadline is then reset, unless it was set by a forwarding node."""
     if may_return(pipeline) and not pipeline.returns:
         task = server.executor.spawn(read())
         await asyncio.wait([task], timeout=_LOAD_TARGETS * server.node.load.target_ns / 1e9)
         if task.done():
             task.result()
         else:
-            # The command meets the error again when it comes back.
+            # If the read fails, the command hits the same error again when its sender resends it.
             task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
     else:
         await read()
@@ -544,9 +554,9 @@ async def _load(server: Services, job: Job, wanted: Unloaded) -> None:
 async def _fetch_records(server: Services, pipeline: Pipeline, job: Job, cold: ColdRead) -> None:
     """Fetch the cold records of a command. A first wait includes all keys of the command or its pipeline."""
     store, jobs = server.node.store, [job] if job.disk_waits == 1 else []
-    if sum([one.disk_waits for one in pipeline.jobs]) == 1:
-        jobs = [one for one in pipeline.jobs if one.reply is NOT_RUN]
-    bucket, keys = store.bucket(pipeline.bucket), [key for one in jobs for key in one.keys]
+    if sum([other.disk_waits for other in pipeline.jobs]) == 1:
+        jobs = [other for other in pipeline.jobs if other.reply is NOT_RUN]
+    bucket, keys = store.bucket(pipeline.bucket), [key for other in jobs for key in other.keys]
     names = [digest.address_name(bucket.name, key) for key in keys[:_FETCHED_KEYS_MAX] if len(key) < 1 << 16]
     if len(names) > 1:
         digests = b"".join(cold.digests) + digest.key_digests(names, bucket.rule, bucket.hasher)
@@ -559,6 +569,7 @@ async def _fetch(job: Job, wanted: NeedsAnswer) -> None:
 
 
 async def _run_later(server: Services, pipeline: Pipeline, job: Job, reply: Reply) -> None:
+    """Run the commands that a job has deferred until after its commit, and then finish the job."""
     replies = await server.executor.execute(pipeline.session.for_parts(), job.later or (), is_part=True)
     failed = failures_in(replies)
     job.finish(refusal_of_parts(failed, whole=False) if failed else reply)

@@ -1,7 +1,8 @@
-"""Commands as MONITOR shows them: quoted, without passwords, and of a bounded length.
+"""Formats commands for MONITOR: quoted, without passwords, and of bounded length.
 
-The *calls* of a job are the commands that its scripts have called, as one text. Each script begins with a
-zero byte, and each command is a line. A quoted command has neither zero bytes nor line breaks.
+The *calls* of a job (``Job.calls``) are the commands that its scripts have called, stored as one byte string.
+Each script begins with a zero byte, and each command is a line. A quoted command contains neither zero bytes
+nor line breaks.
 """
 
 from __future__ import annotations
@@ -26,18 +27,22 @@ _ESCAPES: Final = [
 
 
 def quoted(words: Sequence[bytes]) -> bytes:
-    """The words of a command in printable ASCII. A long command is cut in the way of SLOWLOG."""
-    shown, room = [], _COMMAND_BYTES_MAX
+    """Quote a command's arguments in printable ASCII. A long command is truncated as in SLOWLOG."""
+    texts, bytes_left = [], _COMMAND_BYTES_MAX
     for at, word in enumerate(_redacted(words)):
-        if room <= 0:
-            shown.append(b"... (%d more arguments)" % (len(words) - at))
+        if bytes_left <= 0:
+            texts.append(b"... (%d more arguments)" % (len(words) - at))
             break
-        text = word if len(word) <= room else b"%b... (%d more bytes)" % (word[:room], len(word) - room)
+        text = (
+            word
+            if len(word) <= bytes_left
+            else b"%b... (%d more bytes)" % (word[:bytes_left], len(word) - bytes_left)
+        )
         if text.translate(None, _UNESCAPED):
             text = text.decode("latin-1").translate(_ESCAPES).encode()
-        shown.append(text)
-        room -= len(word) + len(b'"" ')
-    return b'"%b"' % b'" "'.join(shown)
+        texts.append(text)
+        bytes_left -= len(word) + len(b'"" ')
+    return b'"%b"' % b'" "'.join(texts)
 
 
 def _redacted(words: Sequence[bytes]) -> Sequence[bytes]:
@@ -45,14 +50,14 @@ def _redacted(words: Sequence[bytes]) -> Sequence[bytes]:
     name = words[0].upper()
     if name not in (b"AUTH", b"HELLO"):
         return words
-    shown = [words[0]] + [REDACTED] * (len(words) - 1)
+    redacted = [words[0]] + [REDACTED] * (len(words) - 1)
     if name == b"HELLO" and len(words) > 1 and words[1] in (b"2", b"3"):
-        shown[1], at = words[1], 2
+        redacted[1], at = words[1], 2
         while at < len(words) and (option := option_word(words[at])) in (b"AUTH", b"SETNAME"):
             public, length = (1, 3) if option == b"AUTH" else (2, 2)
-            shown[at : at + public] = words[at : at + public]
+            redacted[at : at + public] = words[at : at + public]
             at += length
-    return shown
+    return redacted
 
 
 def with_next_script(calls: bytearray | None) -> bytearray:
@@ -63,7 +68,7 @@ def with_next_script(calls: bytearray | None) -> bytearray:
 
 
 def note_call(calls: bytearray, words: Sequence[bytes]) -> None:
-    """Add a command of the latest script."""
+    """Append a command that the current script has called."""
     if len(calls) < _CALLS_BYTES_MAX:
         calls += quoted(words) + b"\n"
     elif not calls.endswith(_LEFT_OUT):

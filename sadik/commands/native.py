@@ -1,14 +1,14 @@
-"""SADIK.* commands: siblings and contexts, quorums of a request, any bucket, placement of keys.
+"""The SADIK.* commands: Dynamo's get and put with contexts, quorum options, buckets and key placement.
 
-A context names the versions that a read has seen. A write that brings it back replaces exactly these; other
-versions stay as siblings. The empty context covers nothing. A write answers with the context of the new
-state, or with null if siblings remain.
+A context is the encoded vector clock of the versions that a read has seen. A write that passes it back
+replaces exactly these versions; others stay as siblings. The empty context covers nothing. A write replies
+with the context of the new state, or with null if siblings remain.
 
-Batches run most gets and puts (``node/coordinator/context_operations.py``). The handlers serve transactions,
-scripts and conditions, and whatever a batch leaves undone.
+Most gets and puts run in fast-path batches (``node/coordinator/context_operations.py``). The handlers here
+serve transactions, scripts, conditional writes, and operations that a batch could not complete.
 
-In an exact bucket a write may have a condition. ``ONLY NEW`` asks for a key without a value, ``ONLY KNOWN``
-for a key with a value, and ``ONLY UNCHANGED`` for exactly the state that the context has seen.
+In a strongly consistent bucket, a write may have a condition. ``ONLY NEW`` requires a key without a value,
+``ONLY KNOWN`` a key with a value, and ``ONLY UNCHANGED`` exactly the state that the context has seen.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _RESOLVE: Final = b"RESOLVE"
 
 
 def _options(first: int, allowed: frozenset[str], arguments: list[bytes]) -> RequestOptions:
-    """Quorums, timeout and time to live, given as pairs from argument ``first`` on."""
+    """Parse quorums, timeout and TTL, given as name-value pairs from argument ``first`` on."""
     if len(arguments) <= first:
         return DEFAULT
     words = [as_text(argument) for argument in arguments[first:]]
@@ -83,7 +83,7 @@ def _options_of_get(arguments: list[bytes]) -> RequestOptions:
 
 
 def operation_of(server: Services, job: Job) -> Operation | None:
-    """Return the operation of a get or put, unless its arguments need the handler."""
+    """Convert a get or put into a fast-path operation. Returns None if it needs the handler."""
     handler, words = job.command.handler, job.arguments
     if handler not in (get, put, delete) or not words[1]:
         return None
@@ -106,8 +106,8 @@ def get(call: Call) -> Reply:
 
     The reply is ``[context, [[value, stamp_ms, expires_at_ms or -1], ...]]``, the newest value first.
 
-    A key without values still has a context where it was deleted, or its bucket flushed. RESOLVE adds the
-    result of the bucket's resolver: a value, an error, or null if the first value stands for the key.
+    A key without values still has a context if it was deleted, or its bucket flushed. RESOLVE adds the result
+    of the bucket's resolver: a value, an error, or null if the first value is the resolved one.
     """
     record = call.record
     reply = _siblings_reply(record.siblings(), call.server.node.contexts.encode(record))
@@ -157,7 +157,7 @@ def _write(call: Call, payload: bytes | None, metadata: bytes, context: bytes | 
 
 
 def write(call: Call) -> Reply:
-    """SADIK.WRITE key request, which only nodes send: HTTP's PUT or DELETE. Answers a ``WriteReply``."""
+    """SADIK.WRITE key request: the internal form of HTTP's PUT and DELETE. Returns a ``WriteReply``."""
     request, record = decoded(call.arguments[2], WriteRequest), call.record
     has_versions = call.replication.is_linearizable
     if request.condition is not None:
@@ -211,7 +211,7 @@ def _check_condition(call: Call, options: list[bytes]) -> bool:
         _CONDITIONS[word].check(record)
         return True
     seen = list(_covers(call))
-    # A key without a value may keep the tombstone of a write that came and went.
+    # A key without a value may still have the tombstone of a value that was written and deleted since.
     if record.value is None and not seen:
         return True
     if seen != record.context():
@@ -220,7 +220,11 @@ def _check_condition(call: Call, options: list[bytes]) -> bool:
 
 
 def _condition(call: Call, options: list[bytes]) -> bytes | None:
-    """The word behind ONLY. Raises ``InvalidRequest`` for a wrong one, and in a plain bucket."""
+    """The argument of ONLY, or None if there is no such option.
+
+    Raises:
+        InvalidRequest: The argument is invalid, or the bucket is eventually consistent.
+    """
     pairs = zip(options[::2], options[1::2], strict=True)
     words = [option_word(word) for name, word in pairs if option_word(name) == b"ONLY"]
     if not words:
@@ -262,7 +266,7 @@ def _explanation(explanation: KeyExplanation) -> Reply:
         fields["exact"] = {
             "owner": ownership.owner or None,
             "ballot": _ballot(ownership.ballot),
-            "voters": [[voter.node for voter in one] for one in ownership.voters],
+            "voters": [[voter.node for voter in voter_set] for voter_set in ownership.voters],
         }
     return fields
 
@@ -304,9 +308,9 @@ def use(call: Call) -> Reply:
 
 
 def quorum(call: Call) -> Reply:
-    """SADIK.QUORUM [R q] [W q] [PR n] [PW n]: quorums of this connection's later commands that name none.
+    """SADIK.QUORUM [R q] [W q] [PR n] [PW n]: sets the default quorums of this connection.
 
-    Without arguments the buckets' properties count again.
+    Without arguments, the buckets' quorums apply again.
     """
     options = _options(1, _QUORUMS, call.arguments)
     call.session.quorums = None if options is DEFAULT else options
@@ -314,7 +318,7 @@ def quorum(call: Call) -> Reply:
 
 
 def layout(call: Call) -> Reply:
-    """SADIK.LAYOUT [tag]: the nodes of each partition as JSON, for clients that send a key's requests there.
+    """SADIK.LAYOUT [tag]: the nodes of each partition as JSON, for token-aware clients.
 
     The reply is null if the document still has the given tag.
     """

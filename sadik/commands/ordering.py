@@ -1,8 +1,9 @@
-"""Keeps the commands of a pipeline in their order in an exact bucket, also those on different keys.
+"""Preserves the order of a pipeline's commands in a strongly consistent bucket, even across keys.
 
-A program that sends ``SET data`` and ``DEL lock`` together relies on that order. Only a term orders its
-commands. So a write is under way only with commands of the same term. Commands for one other node may travel
-together, because that node keeps their order in the same way. Reads need no order among themselves.
+A client that pipelines ``SET data`` and ``DEL lock`` relies on that order. Commands are ordered only within
+one leader's term. The router therefore puts a write into a stage only with commands of the same term.
+Commands for the same remote node may travel together, because that node applies the same rule. Reads need no
+order among themselves.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from sadik.node.buckets.registry import Bucket
 
 
 class PipelineStages:
-    """Finds the commands of a pipeline that may run together in an exact bucket."""
+    """Finds the commands of a pipeline that may share a stage in a strongly consistent bucket."""
 
     def __init__(self, replication: Replication, bucket: Bucket) -> None:
         self._replication = replication
@@ -25,7 +26,7 @@ class PipelineStages:
         self._has_writes = False
 
     def takes(self, job: Job) -> bool:
-        """Whether a routed command may be under way with those that were taken before it."""
+        """Whether a routed command may be in flight together with the commands accepted before it."""
         is_first = not self._groups
         if job.node is not None:
             self._groups.add(job.node)

@@ -1,7 +1,8 @@
-"""Cuts commands into parts if their keys have several coordinators, or if they are very long.
+"""Splits a multi-key or multi-element command that spans coordinators or is very long.
 
-MSET, MGET and DEL may name a million keys. Such a command is cut into commands of the same name, and other
-clients have their turn in between. In MULTI and in a script a command is never cut.
+MSET, MGET and DEL may name a million keys. ``Executor`` runs such a command in a task (``run_in_parts``),
+which issues smaller commands of the same name. Other clients are served in between. Inside MULTI or a script,
+a command is never split.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from sadik.commands.values import Reply, size_of
 from sadik.errors import LimitReached
 
 _NAMED_MAX: Final = 1024
-"""Keys or elements in one part."""
+"""The maximum number of keys or elements in one part."""
 
 
 def is_long(job: Job) -> bool:
@@ -34,9 +35,9 @@ def is_long(job: Job) -> bool:
 
 
 async def run_in_parts(call: Call) -> Reply:
-    """The reply of a command that is cut into parts."""
+    """Run a command as several smaller commands, and merge their replies."""
     job, session = call.job, call.session.for_parts(call.session.protocol)
-    command, left = job.command, call.server.limits.output_bytes_max // 2
+    command, bytes_left = job.command, call.server.limits.output_bytes_max // 2
     assert command.combine is not None, f"{command.name} cannot be cut"
     # A name or a value that is too long is refused before any part has run.
     if command.pairs:
@@ -49,27 +50,29 @@ async def run_in_parts(call: Call) -> Reply:
     call.session.on_end = partial(session.end, is_lost=True)
     replies: list[Reply] = []
     for words in _by_size(job):
-        parts = [job_of(session, command, one) for one in _by_coordinator(call, words)]
-        found = await call.server.executor.run_jobs(session, parts)
-        if (left := left - size_of(found)) < 0:
+        parts = [job_of(session, command, part_words) for part_words in _by_coordinator(call, words)]
+        part_replies = await call.server.executor.run_jobs(session, parts)
+        if (bytes_left := bytes_left - size_of(part_replies)) < 0:
             limit = output_limit(call.server.limits.output_bytes_max)
-            found.append(refusal(LimitReached(f"the reply with its copy exceeds {limit}")))
-        if failed := failures_in(found):
-            # Parts before it are done, and those after it do not run.
+            part_replies.append(refusal(LimitReached(f"the reply with its copy exceeds {limit}")))
+        if failed := failures_in(part_replies):
+            # Earlier parts have been applied, and later parts do not run.
             return refusal_of_parts(
-                failed, whole=not job.writes or (not replies and len(failed) == len(found))
+                failed, whole=not job.writes or (not replies and len(failed) == len(part_replies))
             )
-        replies += found
+        replies += part_replies
     return command.combine(replies)
 
 
 def _by_size(job: Job) -> Iterator[list[bytes]]:
     command, arguments = job.command, job.arguments
-    places = command.element_positions(arguments) if command.element_at else command.key_positions(arguments)
+    positions = (
+        command.element_positions(arguments) if command.element_at else command.key_positions(arguments)
+    )
     # A score precedes its element, and a field's value follows it.
-    first = places.start - (places.step - (len(arguments) - places[-1]))
-    for at in range(first, len(arguments), _NAMED_MAX * places.step):
-        yield arguments[:first] + arguments[at : at + _NAMED_MAX * places.step]
+    first = positions.start - (positions.step - (len(arguments) - positions[-1]))
+    for at in range(first, len(arguments), _NAMED_MAX * positions.step):
+        yield arguments[:first] + arguments[at : at + _NAMED_MAX * positions.step]
 
 
 def _by_coordinator(call: Call, words: list[bytes]) -> list[list[bytes]]:

@@ -1,6 +1,7 @@
 """Holds back commands while the writes to their bucket are paused (``node/keyspace/pauses.py``).
 
-A write waits for the end of the pause. A read waits only while a conversion switches to its copy.
+The router checks each command here. A write waits for the end of the pause. A read waits only while a bucket
+conversion switches over to the converted copy.
 """
 
 from __future__ import annotations

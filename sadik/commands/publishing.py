@@ -1,9 +1,11 @@
-"""The messages of scripts and transactions, and their order.
+"""Checks and orders the pub/sub messages that scripts and transactions publish.
 
-The node that commits a command publishes its messages and keyspace events once the replicas have the writes.
-The replicas may acknowledge a later commit first, so ``CommitOrder`` lets it wait for the earlier ones.
+The node that commits a command publishes its messages and keyspace events once the replicas have acknowledged
+the writes. They may acknowledge a later commit first, so ``CommitOrder`` makes it wait for the earlier
+commits that share a key with it.
 
-A pipeline sends commands to several nodes at once. Commands that may publish go to one node at a time.
+A pipeline may have commands in flight on several nodes. To keep a connection's messages in order, the router
+sends commands that may publish (``may_publish``) to one node at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 _CHANNEL_BYTES_MAX: Final = 65535
 _WORD: Final = b"publish"
 _SENTINEL_CHANNELS: Final = frozenset(b"+switch-master +sentinel +reboot +slave +sdown -sdown".split())
-"""Channels whose messages make clients of Redis Sentinel connect to an address, with their password."""
+"""Channels whose messages make Redis Sentinel clients connect to an address and send their password."""
 
 
 def check_channels(channels: Iterable[bytes]) -> None:
@@ -43,10 +45,12 @@ def check_message(server: Services, arguments: Sequence[bytes]) -> None:
 
 
 def may_publish(server: Services, job: Job) -> bool:
-    """Whether a command may send a message. A script may if its text or an argument names the command."""
+    """Whether a command may publish. A script may if its source or an argument contains "publish"."""
     command = job.command
     if job.inner is not None:
-        return any(one.command is not None and may_publish(server, one) for one in job.inner)
+        return any(
+            inner_job.command is not None and may_publish(server, inner_job) for inner_job in job.inner
+        )
     if not command.is_script:
         return command.name in PUBLISHES
     text = job.arguments[1]
@@ -57,10 +61,10 @@ def may_publish(server: Services, job: Job) -> bool:
 
 
 class OrderedCommit:
-    """One commit in the ``CommitOrder``.
+    """One commit in the ``CommitOrder``. It completes only after the earlier commits on its keys.
 
     Args:
-        last: By the digest of a key, its latest commit that has not ended.
+        last: The latest incomplete commit of each key, by key digest. All commits share this table.
     """
 
     def __init__(
@@ -76,11 +80,11 @@ class OrderedCommit:
         last.update(dict.fromkeys(keys, self))
 
     def on_told(self, outcome: CommitOutcome) -> None:
-        """Hand the outcome on, as soon as the earlier commits have ended."""
+        """Pass the replication outcome to ``done``, as soon as the earlier commits have completed."""
         self._finish(partial(self._done, outcome))
 
     def cancel(self) -> None:
-        """Let the later commits go on, unless this one has its outcome."""
+        """Complete without calling ``done``, to unblock later commits. No effect after ``on_told``."""
         self._finish(lambda: None)
 
     def _finish(self, end: Callable[[], None]) -> None:
@@ -102,7 +106,7 @@ class OrderedCommit:
 
 
 class CommitOrder:
-    """Ends the commits that share a key in the order in which this node has stored them."""
+    """Completes the commits that share a key in the order in which this node has stored them."""
 
     def __init__(self) -> None:
         self._last: dict[bytes, OrderedCommit] = {}

@@ -1,4 +1,4 @@
-"""Writes replies (``values.py``) as RESP.
+"""Encodes reply values (``values.py``) as RESP, for the client's connection and for Lua.
 
 RESP2 lacks some types, and gets those that Redis sends instead. A map or a set is a flat array, a verbatim
 string is a bulk string, and null is ``$-1``.
@@ -37,7 +37,7 @@ _HEAD: Final = re.compile(
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """A reply in the protocol 2 or 3."""
+    """Encode a reply as RESP2 or RESP3."""
     if isinstance(reply, bytes):
         return resp.bulk(reply)
     if isinstance(reply, int):
@@ -67,7 +67,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
 def _array(items: list[Any], protocol: int) -> bytes:
     for item in items:
         if type(item) is not bytes:
-            return resp.array([encode(one, protocol) for one in items])
+            return resp.array([encode(element, protocol) for element in items])
     return resp.bulk_array(items)
 
 
@@ -81,7 +81,7 @@ def _special(reply: Special, protocol: int) -> bytes:
     if kind is Unordered:
         return _marked(b"~", encode(value, protocol), protocol)
     if kind is Pairs:
-        return encode(value if protocol == 3 else [one for pair in value for one in pair], protocol)
+        return encode(value if protocol == 3 else [element for pair in value for element in pair], protocol)
     if kind is NoArray:
         return b"_\r\n" if protocol == 3 else b"*-1\r\n"
     if kind is Failure:
@@ -103,15 +103,15 @@ def join(arrays: Sequence[bytes]) -> bytes:
     """Join encoded arrays or sets into one."""
     if len(arrays) == 1:
         return arrays[0]
-    starts = [one.index(b"\n") + 1 for one in arrays]
-    count = sum(int(one[1:start]) for one, start in zip(arrays, starts, strict=True))
+    starts = [encoded.index(b"\n") + 1 for encoded in arrays]
+    count = sum(int(encoded[1:start]) for encoded, start in zip(arrays, starts, strict=True))
     # The items may take tens of megabytes, and should be copied once.
-    items = [memoryview(one)[start:] for one, start in zip(arrays, starts, strict=True)]
+    items = [memoryview(encoded)[start:] for encoded, start in zip(arrays, starts, strict=True)]
     return b"".join([b"%b%d\r\n" % (arrays[0][:1], count), *items])
 
 
 def push(items: Sequence[Reply], protocol: int) -> bytes:
-    """A message that answers no request; an array in RESP2."""
+    """Encode an out-of-band push message. In RESP2 it is an array."""
     return _marked(b">", encode(items, protocol), protocol)
 
 

@@ -1,7 +1,7 @@
-"""Limits the size of replies that can be much larger than their data.
+"""Limits the size of replies that can be much larger than the stored data.
 
-A short request can ask for one element a million times. Its handler counts each item before it keeps the
-item, so the command is refused before its reply is made.
+A short request can ask for one element a million times. The handler charges each item to a ``ReplyRoom``
+before it keeps the item, so the command fails before the reply is built.
 """
 
 from __future__ import annotations
@@ -33,20 +33,21 @@ class ReplyRoom:
         self._left = bytes_max + data_bytes
 
     def check(self, size: int) -> None:
-        """Raise ``LimitReached`` if there is no room for so many more bytes."""
+        """Raise ``LimitReached`` if ``size`` more bytes would exceed the limit."""
         if size > self._left:
             raise LimitReached(f"the result exceeds {output_limit(self._bytes_max)}; nothing was done")
 
     def take(self, size: int) -> None:
-        """Count some bytes. Raises ``LimitReached`` if there is no room for them."""
+        """Charge ``size`` bytes. Raises ``LimitReached`` if they exceed the limit."""
         self.check(size)
         self._left -= size
 
 
 def fit_message(clients: Sequence[Sequence[Job]], bytes_max: int) -> None:
-    """Replace the replies to forwarded commands that do not fit into one message.
+    """Replace replies to forwarded commands until all fit into one message of ``bytes_max``.
 
-    A client that has only read gives way to the others, and its node sends the commands again.
+    Clients that have written are served first. A client that has only read may get ``NOT_RUN``, and its node
+    then resends the commands. Any other reply that does not fit becomes an error.
     """
     left = bytes_max
     for jobs in sorted(clients, key=_may_run_again):

@@ -1,13 +1,16 @@
 """Admission control: a window of requests in flight, and a queue for the others.
 
-The queue is at the client's node, because only that node sees a client leave. While a node is busy and
-answers are late, the window holds as many requests as have completed within the target latency (Little's
-law). So admitted requests stay fast, whatever the offered load.
+``entrance.py`` and the RESP batcher use it. The queue is on the client's node, because only that node sees a
+client disconnect. While a node is busy and replies are late, the window holds as many requests as have
+completed within the target latency (Little's law). Admitted requests therefore stay fast, whatever the
+offered load.
 
-The queue is FIFO and refuses nothing, however long clients wait. If many of them time out, FIFO would serve
-only requests that are about to time out, so the queue begins to *shed*: the newest go first (adaptive LIFO),
-and those that have waited for the target latency are refused. A refusal costs much less than the new
-connection that follows a timeout.
+Normally the queue is FIFO and rejects nothing, however long clients wait. If many of them time out, FIFO
+would serve only requests that are about to time out, so the queue starts *load shedding*: it serves the
+newest requests first (adaptive LIFO), and rejects those that have waited for the target latency. A rejection
+costs much less than the reconnect that follows a timeout.
+
+A *departure* is a client that gave up on a queued request. The work of that request is *abandoned*.
 
 This module is compiled (``request_queue.pxd``).
 """
@@ -31,13 +34,13 @@ _ABANDONED_SHARE: Final = 0.25
 """Shedding begins when more than this share of the recent work was abandoned."""
 _DEPARTURES_MIN: Final = 3
 _WAITING_PER_DEPARTURE: Final = 8
-"""It also takes more departures than the minimum, plus one for this many clients that still wait."""
+"""Shedding also needs more departures than the minimum, plus one per this many waiting clients."""
 _RECENT_NS: Final = 1_000_000_000
-"""The share covers about this time, or the queueing delay if that is longer."""
+"""The abandoned share is measured over about this time, or over the queueing delay if that is longer."""
 _CALM_NS: Final = 1_000_000_000
 """Shedding ends after this time without a refusal."""
 _SHEDDING_MAX_NS: Final = 5_000_000_000
-"""It also ends after this time, because refused clients cannot show whether they would have waited."""
+"""Shedding ends after this time at the latest, as rejected clients cannot show if they would wait."""
 _OVERLOADED: Final = refusal(
     Overloaded("the node is overloaded, and many of its clients time out; nothing was done")
 )
@@ -52,10 +55,10 @@ class QueueOwner(Protocol):
     """Runs or refuses the requests of a queue."""
 
     def admit_from(self, queue: RequestQueue) -> None:
-        """Call ``take`` soon, because the queue may have a request that can run."""
+        """Call ``queue.take`` soon, because the queue may have a request that can run."""
 
     def has_left(self, request: Any, since_ns: int, /) -> bool:
-        """True if the client of a request that has waited since then has given up."""
+        """True if the client of a request that has waited since ``since_ns`` has given up."""
 
     def work_of(self, request: Any, /) -> int:
         """The size of a request, in any unit. A pipeline outweighs a single command."""
@@ -68,7 +71,8 @@ class RequestQueue:
 
     Args:
         node: The node that runs the requests; None for this one.
-        busy_count, calm_count: The window beyond the recent completions, with and without congestion.
+        busy_count, uncongested_count: The window size on top of the recent completions, with and without
+            congestion.
 
     Attributes:
         waiting: The arrival time of each waiting request, the oldest first.
@@ -81,11 +85,11 @@ class RequestQueue:
         config: NodeConfig,
         node: NodeId | None,
         busy_count: int,
-        calm_count: int,
+        uncongested_count: int,
     ) -> None:
         self.waiting: OrderedDict[Any, int] = OrderedDict()
         self._load, self._clock, self._node = load, load.clock, node
-        self._busy_count, self._calm_count = busy_count, max(busy_count, calm_count)
+        self._busy_count, self._calm_count = busy_count, max(busy_count, uncongested_count)
         self._bytes_max = config.peers.peer_queue_bytes_max // _LINK_SHARES
         self._owner = owner
         self._loop = asyncio.get_running_loop()
@@ -96,8 +100,8 @@ class RequestQueue:
         # Decaying sums: the work that was admitted or abandoned, the abandoned work, and its clients.
         self._dequeued = self._abandoned = self._departures = 0.0
         self._completed, self._shed = 0.0, 0
-        # The share of ``busy_count`` in effect, because a slow node may need seconds for that many requests.
-        # It drops with a late answer, and grows as in TCP's slow start.
+        # The fraction of ``busy_count`` in effect, because a slow node may need seconds for that many
+        # requests. It drops after a late reply, and grows as in TCP's slow start.
         self._share = 1.0
         self._is_due = self._is_polling = False
 
@@ -106,6 +110,7 @@ class RequestQueue:
         return not self.waiting and self.has_room()
 
     def has_room(self) -> bool:
+        """True if the window can take another request. Also evicts stuck requests from it."""
         if self._count < self._busy_count * self._share and self._bytes < self._bytes_max:
             return True
         load, now_ns = self._load, monotonic_ns(self._clock)
@@ -152,14 +157,14 @@ class RequestQueue:
             self._decayed_ns = now_ns
 
     def add(self, request: Hashable) -> None:
-        """Queue a request. One that waits already keeps its place."""
+        """Queue a request. A request that is already queued keeps its position."""
         self.waiting.setdefault(request, monotonic_ns(self._clock))
         if not self._is_polling:
             self._is_polling = True
             self._loop.call_later(_POLL_S, self._poll)
 
     def take(self) -> Any:
-        """Remove the next request that may run; None if there is none, or no room."""
+        """Dequeue the next request that may run. None if the queue is empty or the window is full."""
         now_ns = monotonic_ns(self._clock)
         while self.waiting:
             if self.shed(next(iter(self.waiting)), now_ns):

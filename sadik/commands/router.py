@@ -1,8 +1,13 @@
-"""Finds the node of each command, and the commands of a pipeline that may be under way together.
+"""Chooses the node for each command, and splits a pipeline into stages.
 
-Commands on different keys may run on different nodes at the same time. All commands on one key go where its
-update goes, because none may overtake another. A command that cannot keep this rule waits for the next stage.
-Exact buckets keep the order of commands on different keys, too (``ordering.py``).
+A *stage* is a group of a pipeline's commands that may be in flight together; ``Executor`` asks for one at a
+time. Commands on different keys may run on different nodes in parallel. If a stage contains an update of a
+key, all its commands on that key go to the same node, so that none can overtake another. A command that
+cannot follow this rule waits for the next stage. Strongly consistent buckets also keep the order of commands
+on different keys (``ordering.py``).
+
+A command's ``need`` says which nodes may run it. The values are ordered from the weakest requirement to the
+strongest (``features/transactions/interface.py``), and the code compares them.
 
 This module is compiled (``router.pxd``).
 """
@@ -31,7 +36,7 @@ from sadik.node.coordinator.routing import Routes
 from sadik.node.quorums.options import DEFAULT
 
 _STAGE_KEYS_MAX: Final = 2048
-"""A transaction ends at about this size, so further commands would be routed and sent in vain."""
+"""A run ends at about this many keys, so routing and sending further commands would be wasted work."""
 # The compiled module holds these copies in C variables, which need no lookup.
 _REPLICA: Final = interface.REPLICA
 _COORDINATOR: Final = interface.COORDINATOR
@@ -41,9 +46,9 @@ class KeyRoutes:
     """The node that each key of one stage is routed to.
 
     Attributes:
-        bound: The keys whose commands need exactly that node.
-        loose: The keys that any replica may take.
-        foreign: The bound keys whose node may not hold a replica of them.
+        bound: The keys that are pinned to a node, because a command needs exactly that node.
+        loose: The keys that any replica may serve, with the node chosen so far.
+        foreign: The pinned keys whose node may not be one of their replicas.
     """
 
     def __init__(self) -> None:
@@ -62,7 +67,7 @@ class Router:
         self._is_local = self._is_paused = self._is_undecided = False
 
     def next_stage(self, pipeline: Pipeline) -> dict[NodeId | None, list[Job]]:
-        """The next commands of a pipeline, by node. All have the same options.
+        """The next stage of a pipeline, by node (None for this node). All jobs have the same options.
 
         The result is empty if the first command turns out to need a task, or must wait.
 
@@ -143,7 +148,7 @@ class Router:
         self._is_undecided = self._bucket.is_undecided
 
     def _wait_of(self, pipeline: Pipeline, job: Job) -> Callable[[], Awaitable[None]] | None:
-        """The work that must end before a command gets its node."""
+        """The coroutine function to await before a command can be routed, or None."""
         if self._is_paused and is_held_back(self._bucket, pipeline, job):
             return partial(wait_for_pause_end, self._server, pipeline, job)
         may_cross = self._is_undecided and len(job.keys) > 1 and job.writes and needs_isolation(job)
@@ -152,9 +157,9 @@ class Router:
         return None
 
     def _node_of(self, pipeline: Pipeline, job: Job) -> NodeId | None:
-        """The node of one command. A command whose keys need several nodes is marked as awaited."""
+        """Route one command. If its keys need several nodes, mark it to run in a task instead."""
         if not job.keys:
-            # A script without keys finds its node when it runs.
+            # A script without declared keys is routed when it first writes a key.
             return None
         replication, bucket = self._replication, self._bucket
         command, key = job.command, job.written[0]
@@ -164,7 +169,7 @@ class Router:
             # EXEC would find a key unchanged since WATCH, although the client has read an older value.
             job.options = replace(job.options, r=None)
         together = job.keys if is_transaction and replication.is_linearizable else job.written
-        # The keys of an update may have parted since the sender has chosen this node.
+        # The keys of an update may have moved to different coordinators since the sender chose this node.
         is_chosen = pipeline.is_sent and job.need < _COORDINATOR
         is_whole = len(together) < 2 or (command.cuts_keys and replication.is_one_part(bucket))
         if not is_whole and (replication.is_linearizable or not is_chosen):
@@ -195,30 +200,30 @@ class Router:
 async def _wait_for_coordinator(
     server: Services, pipeline: Pipeline, job: Job, routes: Routes, cause: Misrouted
 ) -> None:
-    """Return when a coordinator or an owner has changed. Raises ``cause`` if the command's time is over."""
+    """Wait for a routing change, at most one tick. Raises ``cause`` at the command's deadline."""
     services = server.node
     pipeline.deadline_ns = pipeline.deadline_ns or services.batches.deadline_ns(job.options)
     until_ns = services.batches.now_ns() + TICK_MS * 1_000_000
     if until_ns >= pipeline.deadline_ns:
         raise cause
     if services.buckets.is_exact(pipeline.bucket):
-        # The command may now go by way of any replica that knows the owner.
+        # The command may now be forwarded again, through any replica that knows the leader.
         pipeline.is_sent = False
     await services.takeover.next_routes(routes, until_ns)
 
 
 def _fits(first: Job, job: Job, is_local: bool) -> bool:
-    """Whether a command may be in the stage of another one."""
+    """Whether ``job`` may join the stage that begins with ``first``."""
     if job.options is not first.options and job.options != first.options:
         return False
-    # A script may use keys that it has not named. So it runs beside other commands only on their node.
+    # A script may use undeclared keys, so it shares a stage with other commands only if all run on this node.
     if is_local or not (first.command.is_script or job.command.is_script):
         return True
     return first.command.is_script and job.command.is_script and bool(first.keys) and bool(job.keys)
 
 
 def _bind(pipeline: Pipeline, taken: list[Job], job: Job, routes: KeyRoutes) -> bool:
-    """Note the node of a command's keys; False if an earlier command has bound one to another node."""
+    """Record the node of a command's keys. False if an earlier command has pinned one to another node."""
     if not job.keys:
         return True
     key, bound, loose, foreign = job.written[0], routes.bound, routes.loose, routes.foreign

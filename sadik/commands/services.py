@@ -1,4 +1,7 @@
-"""The parts of a node that handlers use beside their transaction."""
+"""The interfaces through which handlers reach the rest of the node, besides their transaction.
+
+A handler gets ``Services`` as ``call.server``, and ``NodeServices`` as ``call.server.node``.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ class AdmissionInterface(Protocol):
 
 
 class ForwardingInterface(Protocol):
-    """The methods of ``Forwarding`` for a command that one given node must run."""
+    """The methods of ``Forwarding`` that run a command on a specific node."""
 
     async def ask(self, node: NodeId, words: list[bytes], timeout_ms: int, bucket: bytes = b"0") -> Reply: ...
 
@@ -65,7 +68,7 @@ class ForwardingInterface(Protocol):
 
 
 class CommitOrderInterface(Protocol):
-    """The method of ``CommitOrder``, which gives an ``OrderedCommit``."""
+    """The interface of ``CommitOrder``. ``add`` returns an ``OrderedCommit``."""
 
     def add(self, keys: Collection[bytes], done: Callable[[Any], None]) -> Any: ...
 
@@ -150,7 +153,7 @@ class NodeServices(Protocol):
 
 
 class Services(Protocol):
-    """The part of a server that commands see; ``RespServer`` explains the members."""
+    """The part of a server that commands see. ``RespServer`` documents the members."""
 
     limits: RespConfig
     value_bytes_max: int

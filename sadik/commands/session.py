@@ -1,4 +1,4 @@
-"""The session of a client, and the errors that commands answer with.
+"""Per-connection state (``Session``), and the exception that handlers raise for an error reply.
 
 This module is compiled (``session.pxd``).
 """
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 class CommandError(SadikError):
-    """An error reply, word and text as Redis gives them, for example ``ERR syntax error``."""
+    """An error reply, with the code and text that Redis uses, for example ``ERR syntax error``."""
 
 
 class ClusterSide(Protocol):
-    """A connection on the port for clients of Redis Cluster."""
+    """The slot routing of a connection on the port for Redis Cluster clients."""
 
     def serves(self, slot: int) -> bool:
         """Return True if CLUSTER SLOTS names this node as the master of the slot."""
@@ -32,7 +32,7 @@ class ClusterSide(Protocol):
 
 
 class CacheSide(Protocol):
-    """The tracking of a connection whose client caches keys. It sees the jobs of each pipeline."""
+    """The CLIENT TRACKING state of a connection with a client-side cache. It sees each pipeline's jobs."""
 
     @property
     def takes_batches(self) -> bool: ...
@@ -46,32 +46,35 @@ class Session:
     """The state of one connection that commands read and change.
 
     Attributes:
-        user: The user whose rights apply, once ``authenticated``.
-        protocol: 2 or 3.
-        home: The bucket that its log-in has named, which is its only database then; else ``b"0"``.
-        bucket: The bucket of its keys: ``home`` at first, another after SELECT or SADIK.USE.
-        quorums: The default quorums from SADIK.QUORUM; None takes those of the bucket.
-        last_command_ms: When the last input came, 0 for never.
-        unread, unsent: Bytes of input that wait to run, and of replies that the client has not taken, when
-            ``RespServer.sessions`` was last asked.
-        close_after_reply: Set by QUIT and CLIENT KILL of oneself.
+        user: The user whose permissions apply, once ``authenticated``.
+        protocol: The RESP version, 2 or 3.
+        home: The bucket named at login, which is then the connection's only database; otherwise ``b"0"``.
+        bucket: The current bucket: ``home`` at first, another after SELECT or SADIK.USE.
+        quorums: The default quorums from SADIK.QUORUM; None uses those of the bucket.
+        last_command_ms: When the last input arrived; 0 for never.
+        unread, unsent: Bytes of input that wait to run, and of replies that the client has not read, as of
+            the last call of ``RespServer.sessions``.
+        close_after_reply: Set by QUIT, and by a CLIENT KILL of this connection.
         reply_mode: ``on``, ``off``, ``skip`` (CLIENT REPLY); ``skipping`` while the skipped command runs.
-        queue: Commands since MULTI, None outside of it.
+        queue: The commands queued since MULTI; None outside of MULTI.
         queue_bytes: The approximate memory of the queue.
-        queue_failed: A WATCH has failed, or a command was refused while queueing, so EXEC must abort.
-        failed_settings: By setting, the command that has failed to change it (``admission.py``).
-        watched: The state of each watched key at its WATCH, by bucket and key.
+        queue_failed: A WATCH has failed, or a command was rejected while queueing, so EXEC must abort.
+        failed_settings: For each setting, the command that has failed to change it (``admission.py``).
+        watched: The mark (``watching.py``) that each watched key had at its WATCH, by bucket and key.
         channels, patterns, shard_channels: The subscriptions, in order.
-        no_evict: ``maxmemory-clients`` does not count it.
-        is_monitor: It has sent MONITOR. is_monitored: A monitor sees its commands.
-        allowance: The quota of its user in its bucket; None without limits.
-        has_ended: The client sends no more. is_lost: The client gets no more.
-        is_gone: Tells whether an HTTP client has closed its connection.
-        on_end: Called when the session has ended, while a command waits for an element.
+        no_evict: The connection is exempt from ``maxmemory-clients``.
+        is_monitor: The client has sent MONITOR.
+        is_monitored: A monitor sees this connection's commands.
+        allowance: The quota of the user in the current bucket; None without limits.
+        has_ended: The client sends no more input, but may still read replies.
+        is_lost: The client can no longer receive replies.
+        is_gone: For HTTP, a callback that checks whether the client has closed its connection.
+        on_end: Called when the session ends. A command sets it while it waits for an element or runs in
+            parts.
         tracker: None without CLIENT TRACKING.
-        origin: Travels with its commands to the node that commits them.
-        from_node: It is for commands that another node has forwarded.
-        cluster: Its connection, if that is on the port for clients of Redis Cluster.
+        origin: Metadata for events and invalidations. It travels with the commands to the committing node.
+        from_node: The session runs commands that another node has forwarded.
+        cluster: Set if the connection is on the port for Redis Cluster clients.
     """
 
     def __init__(
@@ -115,7 +118,7 @@ class Session:
         origin: CallOrigin | None = None,
         is_monitored: bool = False,
     ) -> Session:
-        """The session of commands between nodes."""
+        """Create a session for commands that come from a node, with all permissions."""
         session = Session(0, "a node", "a node", 0, True, OPERATOR, protocol, bucket)
         session.from_node, session.quorums, session.origin = True, quorums, origin
         session.is_monitored = is_monitored
@@ -123,11 +126,11 @@ class Session:
 
     @classmethod
     def of_http(cls, bucket: bytes) -> Session:
-        """The session of the commands of an HTTP request, whose rights are checked already."""
+        """Create the session for an HTTP request, whose permissions have already been checked."""
         return cls(0, "an HTTP client", "an HTTP client", 0, True, protocol=3, bucket=bucket)
 
     def for_parts(self, protocol: int = 3) -> Session:
-        """A session for the parts of a command. The client's later commands may have begun a MULTI."""
+        """Copy the session for subcommands, because the client's later commands may have begun a MULTI."""
         copy = Session(
             self.id, self.address, self.local_address, self.created_ms, True, self.user, protocol, self.bucket
         )
@@ -147,7 +150,7 @@ class Session:
 
     @property
     def gets_pushes(self) -> bool:
-        """True if the client may get messages that answer no request."""
+        """True if the client may receive out-of-band push messages."""
         return self.is_monitor or self.subscriptions > 0
 
     @property

@@ -12,7 +12,7 @@ cdef class CommandFigures:
     cdef public long long calls, failed, microseconds, rejected
     cdef dict _durations
 
-    @cython.locals(shift=Py_ssize_t, place=Py_ssize_t)
+    @cython.locals(shift=Py_ssize_t, bin_index=Py_ssize_t)
     cpdef observe(self, long long microseconds, Py_ssize_t count)
 
 

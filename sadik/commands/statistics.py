@@ -1,7 +1,7 @@
 """Statistics of commands for INFO, LATENCY and SLOWLOG: calls, latencies, and the slowest commands.
 
-A command's latency runs from the turn that has read it to the hand-over of its reply, so waiting for other
-nodes and for disks counts. Commands of one batch take equally long, and cost one addition together.
+A command's latency runs from the turn that read it until its reply is handed over, so it includes waiting for
+other nodes and for disks. All commands of a batch get the same latency, and are recorded in one addition.
 
 This module is compiled (``statistics.pxd``).
 """
@@ -16,7 +16,7 @@ from sadik.commands.session import Session
 from sadik.metrics.children import CounterChild
 
 _STEPS: Final = 8
-"""Histogram ranges between two powers of two. So a percentile is at most an eighth too high."""
+"""Histogram bins between two powers of two. A percentile is therefore at most one eighth too high."""
 
 _ARGUMENTS_MAX: Final = 32
 _ARGUMENT_BYTES_MAX: Final = 128
@@ -48,38 +48,38 @@ class CommandFigures:
         self._counter.value += count
         self.calls += count
         self.microseconds += microseconds * count
-        # The ranges between two powers of two have equal widths. Below 2 * _STEPS each value has its own.
+        # The bins between two powers of two have equal widths. Below 2 * _STEPS, each value has its own bin.
         shift = 0
         while microseconds >> shift >= 2 * _STEPS:
             shift += 1
-        place = shift * _STEPS + (microseconds >> shift)
-        self._durations[place] = self._durations.get(place, 0) + count
+        bin_index = shift * _STEPS + (microseconds >> shift)
+        self._durations[bin_index] = self._durations.get(bin_index, 0) + count
 
     def percentile(self, share: float) -> int:
         """The latency in microseconds that ``share`` of the calls do not exceed."""
         left = share * self.calls
         longest = 0
-        for place in sorted(self._durations):
-            longest = _longest(place)
-            left -= self._durations[place]
+        for bin_index in sorted(self._durations):
+            longest = _longest(bin_index)
+            left -= self._durations[bin_index]
             if left <= 0:
                 break
         return longest
 
     def histogram(self) -> list[tuple[int, int]]:
         """A cumulative histogram over powers of two of microseconds. Empty ranges are left out."""
-        found: dict[int, int] = {}
+        cumulative: dict[int, int] = {}
         total = 0
-        for place in sorted(self._durations):
-            total += self._durations[place]
-            found[1 << _longest(place).bit_length()] = total
-        return list(found.items())
+        for bin_index in sorted(self._durations):
+            total += self._durations[bin_index]
+            cumulative[1 << _longest(bin_index).bit_length()] = total
+        return list(cumulative.items())
 
 
-def _longest(place: int) -> int:
-    """The longest duration of a range."""
-    shift = max(place // _STEPS - 1, 0)
-    return ((place - shift * _STEPS + 1) << shift) - 1
+def _longest(bin_index: int) -> int:
+    """The longest duration in a histogram bin, in microseconds."""
+    shift = max(bin_index // _STEPS - 1, 0)
+    return ((bin_index - shift * _STEPS + 1) << shift) - 1
 
 
 class SlowCommand(NamedTuple):
@@ -110,7 +110,7 @@ class SlowLog:
         return 0 <= self.slower_than_us <= microseconds
 
     def resize(self, length: int) -> None:
-        """Set the most entries that the slow log keeps."""
+        """Set the maximum number of entries."""
         self.entries = deque(list(self.entries)[:length], maxlen=length)
 
     def add(
@@ -119,7 +119,7 @@ class SlowLog:
         """Add a command to the slow log.
 
         Args:
-            beside: Operations of other commands in its batch, which took equally long.
+            beside: The number of other operations in the command's batch, which took equally long.
         """
         if arguments[0].lower() in _SECRET:
             return

@@ -1,4 +1,4 @@
-"""The rows of all commands on keys. The rows stand beside their handlers."""
+"""The table of all data commands. Each module defines its ``ROWS`` next to its handlers."""
 
 from __future__ import annotations
 

@@ -1,16 +1,19 @@
 """MULTI, EXEC and DISCARD.
 
-The queued commands are one step of a transaction if the keys that they write have one coordinator. Then no
-update comes between them, and nobody sees half of them. In an exact bucket all keys must be in one partition.
-That node publishes the messages of the transaction after its commit (``publishing.py``). Other commands
-without keys, such as PING, run after the step, at the client's node.
+MULTI queues commands in the session. At EXEC, ``Executor`` calls ``prepare``, which picks one of two modes.
 
-Any other EXEC runs its commands one after the other, and other clients may come between them. So does an EXEC
-in a plain bucket that reads and writes too many bytes for one commit, or has a command with quorums or a time
-limit of its own.
+**Atomic** (``run_as_one_step``), if all written keys have the same coordinator. In a strongly consistent
+bucket, all keys must be in one partition. The client's node forwards the commands and the marks of the
+watched keys to the coordinator as SADIK.EXEC. There they run as one *step*: one job in one commit, so no
+update interleaves and no reader sees half of them. The coordinator publishes the transaction's messages after
+the commit (``publishing.py``). Other keyless commands, such as PING, run afterwards on the client's node.
 
-An error of one command does not stop the commands after it. An error while queueing, such as an unknown
-command, makes EXEC refuse all commands, as in Redis. Only WATCH makes EXEC answer null (``watching.py``).
+**Sequential** (``run_in_order``), in all other cases. The commands run one after the other, and other clients
+may interleave. An EXEC in an eventually consistent bucket also falls back to this mode if it reads and writes
+too many bytes for one commit, or contains a command with its own quorums or timeout.
+
+A failing command does not stop the commands after it. An error while queueing, such as an unknown command,
+makes EXEC reject all commands, as in Redis. Only WATCH makes EXEC return null (``watching.py``).
 """
 
 from __future__ import annotations
@@ -80,7 +83,7 @@ def leave(session: Session) -> None:
 
 
 def _keeping_alive(server: Services, commands: list[_Item]) -> Iterator[_Item]:
-    """Yield the commands of a transaction. Signs of life leave meanwhile, so nobody suspects this node."""
+    """Yield the commands of a transaction, and send keep-alives so that no peer suspects this node."""
     for first in range(0, len(commands), _ALIVE_EVERY):
         if first:
             server.node.peers.keep_alive()
@@ -88,7 +91,7 @@ def _keeping_alive(server: Services, commands: list[_Item]) -> Iterator[_Item]:
 
 
 def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
-    """Give an EXEC or a SADIK.EXEC its commands and its keys, or its error."""
+    """Fill in the commands, keys and execution mode of an EXEC or SADIK.EXEC job, or its error."""
     session = pipeline.session
     try:
         if job.keys:
@@ -105,16 +108,16 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     session.last_command = job.command.word
     keys = {key: None for _, key in watched}
     written, is_blind = dict(keys), not keys
-    for one in _keeping_alive(server, data_commands(job)):
-        keys.update(dict.fromkeys(one.keys))
-        is_blind &= one.is_blind
-        if one.options is not DEFAULT and replace(one.options, ttl_ms=None) != job.options:
-            # One step has one set of quorums. An exact bucket has its majority in any case.
+    for queued in _keeping_alive(server, data_commands(job)):
+        keys.update(dict.fromkeys(queued.keys))
+        is_blind &= queued.is_blind
+        if queued.options is not DEFAULT and replace(queued.options, ttl_ms=None) != job.options:
+            # An atomic EXEC has one set of quorums. A strongly consistent bucket uses a majority anyway.
             job.is_awaited = not server.node.replication_of(session.bucket).is_linearizable
-        if one.writes:
-            written.update(dict.fromkeys(one.written))
+        if queued.writes:
+            written.update(dict.fromkeys(queued.written))
     job.keys = list(keys | written)
-    job.writes, job.is_blind = any(one.writes for one in job.inner), is_blind
+    job.writes, job.is_blind = any(queued.writes for queued in job.inner), is_blind
     job.written, job.need = list(written) or job.keys[:1], COORDINATOR if written else LIST_READER
     if not job.keys or _obstacle(job) is not None or any(bucket != session.bucket for bucket, _ in watched):
         # The commands may change the session, so no later command is admitted before they have run.
@@ -135,51 +138,51 @@ def _take_queue(
 
 
 def data_commands(job: Job) -> list[Job]:
-    """The commands of an EXEC that run on its transaction."""
-    return [one for one in job.inner or () if one.command is not None and one.command.uses_data]
+    """The queued commands of an EXEC that access data."""
+    return [queued for queued in job.inner or () if queued.command is not None and queued.command.uses_data]
 
 
 def step_commands(job: Job) -> list[Job]:
-    """The commands of an EXEC that the coordinator of its keys runs: those on keys, and its messages."""
-    inner = [one for one in job.inner or () if one.command is not None]
-    return [one for one in inner if one.command.uses_data or one.command.name in PUBLISHES]
+    """The queued commands that run on the coordinator: data commands, PUBLISH and SPUBLISH."""
+    inner = [queued for queued in job.inner or () if queued.command is not None]
+    return [queued for queued in inner if queued.command.uses_data or queued.command.name in PUBLISHES]
 
 
 def _obstacle(job: Job) -> Command | None:
-    """The first command that cannot be a part of one step."""
-    for one in job.inner or ():
-        command = one.command
+    """The first queued command that prevents atomic execution, or None."""
+    for queued in job.inner or ():
+        command = queued.command
         if command is None or command.name in _DEFERRED_COMMANDS:
             continue
         if (
             not command.uses_data
-            or one.is_awaited
+            or queued.is_awaited
             or command.handler is run_as_one_step
-            or (command.is_script and not one.keys)
+            or (command.is_script and not queued.keys)
         ):
             return command
     return None
 
 
 def words_of(job: Job, commands: list[list[bytes]]) -> list[bytes]:
-    """The words of SADIK.EXEC, which carries an EXEC to the coordinator of its keys."""
+    """Build the SADIK.EXEC command that forwards an EXEC to the coordinator of its keys."""
     marks = [(key, mark) for (_, key), mark in (job.watched or {}).items()]
     return [b"SADIK.EXEC", job.written[0], encode(ForwardedExec(marks, commands))]
 
 
 def run_as_one_step(call: Call) -> Reply:
-    """EXEC and SADIK.EXEC key transaction: the replies of the ``step_commands``."""
+    """EXEC and SADIK.EXEC key transaction: runs the ``step_commands`` atomically, and returns replies."""
     job, transaction, server = call.job, call.transaction, call.server
     if job.watched and not watching.are_unchanged(call, job.watched):
         return NO_ARRAY
     transaction.is_dependent = bool(job.watched)
     replies: list[Reply] = []
-    left = server.limits.output_bytes_max
+    bytes_left = server.limits.output_bytes_max
     used_first, log_first = len(transaction.used), len(transaction.log)
     size_max = transaction.size + 2 * transaction.read_bytes_max
 
     def check_size() -> None:
-        """Check the step's size. It is all in memory at once, and must fit into the queue to a replica."""
+        """Limit the transaction's size. It is all in memory, and must fit into a replica's send queue."""
         nonlocal size_max
         if transaction.size <= size_max:
             return
@@ -191,16 +194,16 @@ def run_as_one_step(call: Call) -> Reply:
     confinement = Confinement(call, job.written[0])
     confinement.begin()
     try:
-        for one in _keeping_alive(server, step_commands(job)):
-            if not one.command.uses_data:
-                replies.append(_publish_later(call, one))
+        for queued in _keeping_alive(server, step_commands(job)):
+            if not queued.command.uses_data:
+                replies.append(_publish_later(call, queued))
                 continue
             check_size()
             transaction.on_progress = check_size
-            reply = run_command(server, call.pipeline, call.session, transaction, job, one)
+            reply = run_command(server, call.pipeline, call.session, transaction, job, queued)
             if isinstance(reply, Failure) and reply.code == CROSS_SLOT and call.replication.is_linearizable:
                 raise CommandError(reply.value)
-            if (left := left - size_of(reply)) < 0:
+            if (bytes_left := bytes_left - size_of(reply)) < 0:
                 limit = output_limit(server.limits.output_bytes_max)
                 raise LimitReached(f"the replies of this transaction exceed {limit}; nothing was done")
             replies.append(reply)
@@ -214,7 +217,7 @@ def run_as_one_step(call: Call) -> Reply:
 
 
 def _publish_later(call: Call, publish: Job) -> Reply:
-    """Have a message published after the commit. The client's node counts the subscribers."""
+    """Defer a PUBLISH until after the commit. The client's node fills in the number of subscribers."""
     try:
         check_message(call.server, publish.arguments)
     except SadikError as failure:
@@ -225,32 +228,35 @@ def _publish_later(call: Call, publish: Job) -> Reply:
 
 
 def _with_other_replies(server: Services, session: Session, job: Job, reply: Reply) -> Reply:
-    """Add the replies of the commands without keys, which run now."""
+    """On the client's node, run the keyless commands and merge their replies into the coordinator's.
+
+    After CROSSSLOT it returns ``NOT_RUN``, so that the EXEC falls back to ``run_in_order``.
+    """
     if isinstance(reply, Failure) and reply.code == CROSS_SLOT:
         return NOT_RUN
     if not isinstance(reply, list) or job.inner is None:
         return reply
-    given = iter(reply)
-    for one in job.inner:
-        if one.command is None:
-            assert isinstance(one.reply, Failure), "no command is queued inside of EXEC"
-            server.instruments.error(one.reply)
-        elif one.command.uses_data:
-            one.reply = next(given)
-        elif one.command.name in PUBLISHES:
-            one.reply = next(given)
-            if not isinstance(one.reply, Failure):
-                channel, is_sharded = one.arguments[1], one.command.name == "spublish"
-                one.reply = server.pubsub.count_receivers(channel, session.bucket, is_sharded=is_sharded)
+    step_replies = iter(reply)
+    for queued in job.inner:
+        if queued.command is None:
+            assert isinstance(queued.reply, Failure), "no command is queued inside of EXEC"
+            server.instruments.error(queued.reply)
+        elif queued.command.uses_data:
+            queued.reply = next(step_replies)
+        elif queued.command.name in PUBLISHES:
+            queued.reply = next(step_replies)
+            if not isinstance(queued.reply, Failure):
+                channel, is_sharded = queued.arguments[1], queued.command.name == "spublish"
+                queued.reply = server.pubsub.count_receivers(channel, session.bucket, is_sharded=is_sharded)
         else:
-            one.reply = server.executor.run_keyless(session.for_parts(session.protocol), one)
-    return [one.reply for one in job.inner]
+            queued.reply = server.executor.run_keyless(session.for_parts(session.protocol), queued)
+    return [queued.reply for queued in job.inner]
 
 
 async def run_in_order(call: Call) -> Reply:
-    """Run the commands of an EXEC one after the other, because they cannot be one step."""
+    """Run the commands of an EXEC one after the other, because they cannot run atomically."""
     job, session = call.job, call.session
-    commands, watched = [one.arguments for one in job.inner or ()], job.watched
+    commands, watched = [queued.arguments for queued in job.inner or ()], job.watched
     obstacle = _obstacle(job)
     if job.command.first_key and call.replication.is_linearizable:
         raise cross_slot_error(call, _WATCHED, "; nothing was done")

@@ -13,12 +13,12 @@ from sadik.commands.command import Command
 from sadik.commands.session import CommandError
 
 CLUSTER_COMMANDS: Final = frozenset((b"cluster", b"readonly", b"readwrite", b"asking"))
-"""Commands that only the port for clients of Redis Cluster has."""
+"""Commands that exist only on the port for Redis Cluster clients."""
 NO_CLUSTER: Final = "ERR This instance has cluster support disabled"
 """The error for cluster commands on the standalone port. It is Redis' text, which clients know."""
 
 _ECHOED_MAX: Final = 128
-"""Characters that an error repeats of a command's name, and of all its arguments."""
+"""The most characters that an error echoes of a command's name, and of all its arguments together."""
 
 _NAMES_BY_REASON: Final = {
     "databases cannot be swapped atomically": "swapdb",
@@ -55,7 +55,7 @@ def _display_name(name: str) -> str:
 
 def _refusal_text(name: str, reason: str) -> str:
     if name == "waitaof":
-        # Redisson probes for this command before its first lock, and goes on only after these words.
+        # Redisson probes for this command before its first lock, and continues only after "unknown command".
         return f"ERR unknown command '{_display_name(name)}': {reason}"
     return f"ERR {_display_name(name)} is not supported: {reason}"
 
@@ -73,7 +73,7 @@ def refused_by_reason() -> dict[str, list[str]]:
 
 
 def refusal(arguments: Sequence[bytes]) -> CommandError | None:
-    """The reason why Sadik lacks a command of Redis; None for any other name."""
+    """The error that explains why Sadik lacks a Redis command; None for any other name."""
     name = arguments[0].lower()
     reason = _REFUSALS.get(name)
     if reason is None and len(arguments) > 1:
@@ -82,7 +82,7 @@ def refusal(arguments: Sequence[bytes]) -> CommandError | None:
 
 
 def unknown_command_error(commands: Mapping[bytes, Command], arguments: Sequence[bytes]) -> CommandError:
-    """The error for ``arguments`` that call none of ``commands``: the reason, or Redis' own text."""
+    """The error for a command that is not in ``commands``: Sadik's reason, or Redis' own text."""
     if (reason := refusal(arguments)) is not None:
         return reason
     name = as_text(arguments[0])

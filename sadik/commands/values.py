@@ -74,7 +74,7 @@ class Failure(Special):
 
 
 class Raised(Special):
-    """An exception on its way to another node (``comms.failure``). HTTP shows more of it than its text."""
+    """An encoded exception (``comms.failure``) for another node. HTTP reports more than its text."""
 
     __slots__ = ()
     value: bytes
@@ -122,16 +122,16 @@ class NoArray(Special):
 
 
 class NotRun(Special):
-    """A placeholder for a missing reply. The command runs again after the earlier replies are sent."""
+    """The placeholder for a missing reply: the command has yet to run, or must be routed again."""
 
     __slots__ = ()
 
 
 class Encoded(Special):
-    """A reply that is RESP already, so that its items need no Python objects.
+    """A reply that is already encoded as RESP, so that its items need no Python objects.
 
-    Kernels and Lua give such replies. The reply may also be the last part of a
-    long one, whose other parts are sent.
+    Kernels and Lua produce such replies. It may also be the last chunk of a long reply whose other chunks
+    have already been sent.
     """
 
 
@@ -146,7 +146,7 @@ def unwrapped(reply: Reply) -> Any:
     """Convert a reply into the Python client's values. Text is bytes, and an error is an ``ErrorReply``."""
     match reply:
         case list() | tuple():
-            return [one if type(one) is bytes else unwrapped(one) for one in reply]
+            return [element if type(element) is bytes else unwrapped(element) for element in reply]
         case str():
             return reply.encode()
         case dict():
@@ -156,7 +156,7 @@ def unwrapped(reply: Reply) -> Any:
         case Failure():
             return ErrorReply(reply.value)
         case Joined():
-            return [one for part in reply.value for one in unwrapped(part)]
+            return [element for part in reply.value for element in unwrapped(part)]
         case Special():
             return unwrapped(reply.value)
     return reply
@@ -176,8 +176,8 @@ def size_of(reply: Reply) -> int:
         return size_of(special.value)
     size = _ITEM_BYTES
     if isinstance(reply, (list, tuple, dict)):
-        for one in reply.items() if isinstance(reply, dict) else reply:
-            size += size_of(one)
+        for element in reply.items() if isinstance(reply, dict) else reply:
+            size += size_of(element)
     return size
 
 

@@ -1,10 +1,13 @@
-"""Clients that wait for an element of a list, a sorted set or a stream.
+"""Clients that are blocked on an element of a list, a sorted set or a stream.
 
-A client waits at the node that it talks to, in a queue for each of its keys. The node asks the key's
-coordinator once to tell it of elements (``features/collections/watches.py``). The first clients of the queue
-then try their pops. So a waiting client costs only memory, and no other node holds anything for it.
+The coroutines of BLPOP, XREAD and similar commands wait here. A client waits on the node that it is connected
+to, in a FIFO queue for each of its keys. The node registers one *watch* per key with the key's coordinator,
+which notifies it when elements arrive (``features/collections/watches.py``; unrelated to WATCH). The oldest
+clients in the queue then get a *turn*: permission to try an ordinary pop. A blocked client therefore costs
+only memory, and no other node reserves anything for it.
 
-A client with several keys takes an element only from its first key that has one, and only in its turn there.
+A client with several keys takes an element only from its first non-empty key, and only when it has a turn at
+that key. A *miss* is a wake-up after which the client got nothing.
 """
 
 from __future__ import annotations
@@ -31,19 +34,19 @@ _MISSES_FREE: Final = 4
 _PAUSE_S: Final = 0.05
 """The pause after more than ``_MISSES_FREE`` empty pops in a row. The coordinator may be mistaken."""
 _KEPT_S: Final = 1.0
-"""A kept watch ends after this time. The next read then refreshes the consumer's idle time."""
+"""A watch retained by ``keep`` ends after this time. The next read refreshes the consumer's idle time."""
 _MISSES_MAX: Final = 16
-"""After so many misses a client pops from its first key without its turn, for the same reason."""
+"""After this many misses a client pops without waiting for its turn: the coordinator may be mistaken."""
 
 
 @dataclass(frozen=True)
 class Pops(Generic[T]):
-    """The further steps of a client that removes the elements that it gets.
+    """The extra operations of a blocking command that removes the elements that it returns.
 
     Attributes:
-        of_any: Pops from the first of some keys that has elements, in one step if possible.
-        length: Gives the number of a key's elements.
-        put_back: Takes a key, and the elements of a client that has gone. It gives False if it is refused.
+        of_any: Pops from the first non-empty key of a list of keys, atomically if possible.
+        length: Returns the number of elements under a key.
+        put_back: Returns elements to a key after their client has disconnected. False if that is rejected.
     """
 
     of_any: Callable[[list[bytes]], Awaitable[tuple[bytes, Sequence[T]] | None]]
@@ -55,10 +58,10 @@ class _BlockedClient:
     """One waiting client.
 
     Attributes:
-        since_ms: The wall clock at its arrival.
-        fails: The wait ends with an error.
+        since_ms: The wall clock time at which it started to wait.
+        fails: The wait ends with an error (CLIENT UNBLOCK).
         turns: The queues whose keys have an element for the client.
-        call: Is set when the client gets a turn, and at the end of the wait.
+        call: Set when the client gets a turn, and at the end of the wait.
     """
 
     def __init__(self, since_ms: int) -> None:
@@ -80,13 +83,13 @@ class _WaitQueue:
     """The clients that wait for one key, the oldest first.
 
     Attributes:
-        watched_ms: The arrival that the coordinator knows of; None if the coordinator has not been asked.
+        watched_ms: The ``since_ms`` that is registered with the coordinator; None if no watch is active.
         called: The number of clients that have a turn.
-        readers: The consumers that keep the watch while they do not wait.
+        readers: The stream consumers that keep the watch active between their calls (``keep``).
     """
 
-    def __init__(self, place: Watched) -> None:
-        self.place = place
+    def __init__(self, watch: Watched) -> None:
+        self.place = watch
         self.waiters: OrderedDict[_BlockedClient, None] = OrderedDict()
         self.watched_ms: int | None = None
         self.called = 0
@@ -113,11 +116,11 @@ class BlockedClients:
         return self._turns.setdefault(names, asyncio.Lock())
 
     def has(self, client: int) -> bool:
-        """Whether the connection with this id waits."""
+        """Whether the connection with this id is blocked."""
         return client in self._by_client and not self._by_client[client].is_over
 
     def unblock(self, client: int, *, fails: bool) -> bool:
-        """End the wait of a connection like its timeout, or with an error. False if it does not wait."""
+        """Unblock a connection as if it had timed out, or with an error. False if it is not blocked."""
         if not self.has(client):
             return False
         self._by_client[client].fails = fails
@@ -128,16 +131,19 @@ class BlockedClients:
         """Return True if clients of this node wait for one of these lists. A new client comes after them."""
         return bool(self._queues) and any(self._is_watched(Watched(bucket, key, typed.LIST)) for key in keys)
 
-    def keep(self, places: Sequence[Watched], reader: bytes) -> None:
-        """Keep the watches of the following wait until they fire. The reader has just found nothing."""
-        queues = [self._queue_of(place) for place in places]
+    def keep(self, watched_keys: Sequence[Watched], reader: bytes) -> None:
+        """Keep the watches of a consumer's next wait active until they fire, for ``_KEPT_S`` at most.
+
+        The consumer must have just found these streams empty.
+        """
+        queues = [self._queue_of(watch) for watch in watched_keys]
         for queue in queues:
             queue.readers.add(reader)
         asyncio.get_running_loop().call_later(_KEPT_S, self._release, queues, reader)
 
-    def is_kept(self, place: Watched, reader: bytes) -> bool:
+    def is_kept(self, watch: Watched, reader: bytes) -> bool:
         """True if no element was announced since ``keep``."""
-        return self._is_watched(place) and reader in self._queues[place].readers
+        return self._is_watched(watch) and reader in self._queues[watch].readers
 
     def _release(self, queues: list[_WaitQueue], reader: bytes) -> None:
         for queue in queues:
@@ -145,13 +151,13 @@ class BlockedClients:
             if not queue.waiters and self._queues.get(queue.place) is queue:
                 self._watch(queue)
 
-    def _queue_of(self, place: Watched) -> _WaitQueue:
-        return self._queues.get(place) or self._queues.setdefault(place, _WaitQueue(place))
+    def _queue_of(self, watch: Watched) -> _WaitQueue:
+        return self._queues.get(watch) or self._queues.setdefault(watch, _WaitQueue(watch))
 
     async def first(
         self,
         session: Session,
-        places: Sequence[Watched],
+        watched_keys: Sequence[Watched],
         timeout_s: float,
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
         has_tried: bool = False,
@@ -159,44 +165,44 @@ class BlockedClients:
     ) -> tuple[bytes, Sequence[T]] | None:
         """Wait until ``attempt`` finds something for a key, and return the key with the result.
 
-        Returns None when the time is over, or the client has closed its connection.
+        Returns None after the timeout, or if the client has closed its connection.
 
         Args:
-            places: No two are equal.
-            timeout_s: 0 waits for ever.
-            has_tried: The keys have just had no element.
+            watched_keys: The keys to wait for, without duplicates.
+            timeout_s: 0 waits forever.
+            has_tried: The caller has just found all keys empty.
         """
         since_ms, begun_ns = self._clock.wall_ms(), self._clock.monotonic_ns()
-        # A key for which others wait has no element, or the element is theirs.
-        keys = [] if has_tried else [place.key for place in places if not self._is_watched(place)]
-        found = await (first_of(keys, attempt) if pops is None or len(keys) < 2 else pops.of_any(keys))
-        if found is not None:
+        # If other clients already wait for a key, it is empty or its elements are due to them.
+        keys = [] if has_tried else [watch.key for watch in watched_keys if not self._is_watched(watch)]
+        result = await (first_of(keys, attempt) if pops is None or len(keys) < 2 else pops.of_any(keys))
+        if result is not None:
             # A client that has only closed its side still reads this reply.
             look_at_client(session)
-            return None if session.is_lost and pops is not None and await pops.put_back(*found) else found
+            return None if session.is_lost and pops is not None and await pops.put_back(*result) else result
         left_s = timeout_s - (self._clock.monotonic_ns() - begun_ns) / 1e9
         if session.has_ended or (timeout_s and left_s <= 0):
             return None
         waiter = _BlockedClient(since_ms)
         timer = asyncio.get_running_loop().call_later(left_s, waiter.end) if timeout_s else None
         try:
-            return await self._wait(session, waiter, places, attempt, pops)
+            return await self._wait(session, waiter, watched_keys, attempt, pops)
         finally:
             if timer is not None:
                 timer.cancel()
 
-    def _is_watched(self, place: Watched) -> bool:
-        return place in self._queues and self._queues[place].watched_ms is not None
+    def _is_watched(self, watch: Watched) -> bool:
+        return watch in self._queues and self._queues[watch].watched_ms is not None
 
     async def _wait(
         self,
         session: Session,
         waiter: _BlockedClient,
-        places: Sequence[Watched],
+        watched_keys: Sequence[Watched],
         attempt: Callable[[bytes], Awaitable[Sequence[T]]],
         pops: Pops[T] | None,
     ) -> tuple[bytes, Sequence[T]] | None:
-        queues = [self._queue_of(place) for place in places]
+        queues = [self._queue_of(watch) for watch in watched_keys]
         for queue in queues:
             queue.waiters[waiter] = None
         session.on_end = waiter.end
@@ -214,11 +220,15 @@ class BlockedClients:
                 await waiter.call.wait()
                 length = None if pops is None or misses > _MISSES_MAX else pops.length
                 # Only pops prefer earlier keys.
-                tried = queues if pops is not None else [one for one in queues if one in waiter.turns]
-                if (found := await _use_turns(session, waiter, tried, attempt, length)) is not None:
+                tried = (
+                    queues
+                    if pops is not None
+                    else [candidate for candidate in queues if candidate in waiter.turns]
+                )
+                if (result := await _use_turns(session, waiter, tried, attempt, length)) is not None:
                     look_at_client(session)
-                    is_put_back = session.has_ended and pops is not None and await pops.put_back(*found)
-                    return None if is_put_back else found
+                    is_put_back = session.has_ended and pops is not None and await pops.put_back(*result)
+                    return None if is_put_back else result
                 waiter.end_turns()
                 misses += 1
             if waiter.fails:
@@ -234,7 +244,7 @@ class BlockedClients:
                 self._watch(queue)
 
     def _watch(self, queue: _WaitQueue) -> None:
-        """Tell the coordinator of the oldest client once all turns are over, or that nobody waits."""
+        """Register the oldest waiter with the coordinator once all turns are over, or cancel the watch."""
         watches = self._watches
         if queue.readers and queue.watched_ms is not None:
             return
@@ -260,7 +270,7 @@ class BlockedClients:
 
 
 def look_at_client(session: Session) -> None:
-    """End the session of an HTTP client that has gone. A connection of a Redis client does that by itself."""
+    """End the session if its HTTP client has disconnected. RESP connections do that themselves."""
     if session.is_gone is not None and session.is_gone():
         session.end(is_lost=True)
 
@@ -270,8 +280,8 @@ async def first_of(
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result."""
     for key in keys:
-        if found := await attempt(key):
-            return key, found
+        if elements := await attempt(key):
+            return key, elements
     return None
 
 
@@ -285,7 +295,7 @@ async def _use_turns(
     """Try a client's keys in their order, up to the last one at which it has a turn.
 
     Args:
-        length: If it is given, the client leaves the elements of a key without a turn to older clients.
+        length: If given, the client leaves a non-empty key at which it has no turn to older clients.
     """
     last = max(map(queues.index, waiter.turns), default=-1)
     for queue in queues[: last + 1]:
@@ -298,6 +308,6 @@ async def _use_turns(
         look_at_client(session)
         if session.has_ended:
             return None
-        if found := await attempt(queue.place.key):
-            return queue.place.key, found
+        if elements := await attempt(queue.place.key):
+            return queue.place.key, elements
     return None

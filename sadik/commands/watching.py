@@ -1,16 +1,17 @@
-"""WATCH: EXEC runs only if the watched keys are unchanged.
+"""WATCH: optimistic locking, where EXEC runs only if the watched keys are unchanged.
 
-WATCH gets a *mark* of each key from the key's coordinator, and the mark lasts until the key changes
-(``features/collections/marks.py``). An EXEC that is one step compares the marks in that step.
+WATCH fetches a *mark* of each key from the key's coordinator (SADIK.MARK). A mark is a version number that
+lasts until the key changes (``features/collections/marks.py``). An atomic EXEC compares the marks in the same
+transaction as its commands.
 
 The client must not read an older state than the marked one, or EXEC would overwrite a write that it has not
-seen. So its connection reads watched keys at their coordinator. For reads on other connections, WATCH
+seen. Its connection therefore reads watched keys on their coordinator. For reads on other connections, WATCH
 replicates the key's record if read quorums may miss it (``features/transactions/write_back.py``).
 
-Any other EXEC takes a *guard* of each watched key at the key's coordinator, compares the marks, runs its
-commands, and gives the guards back. A transaction that meets another one's guard fails. So of two
-transactions that have watched the same state of a key, only one changes it. A write without WATCH takes no
-guard, and may come between the comparison and the commands.
+A non-atomic EXEC takes a *guard*, an advisory lock, on each watched key at the key's coordinator
+(SADIK.GUARD). It then compares the marks, runs its commands, and releases the guards. A transaction that
+finds a guard taken fails. So of two transactions that have watched the same state of a key, only one changes
+it. A write without WATCH takes no guard, and may land between the comparison and the commands.
 
 This module is compiled (``watching.pxd``).
 """
@@ -49,12 +50,13 @@ _ASK_MS: Final = 1000
 def _mark_of(call: Call, record: Record) -> str:
     transaction = call.transaction
     if record in transaction.keys_written(0, len(transaction.log)):
-        # Only the commit of an earlier command takes the mark away.
+        # An earlier command in this run has written the key. The mark changes only at its commit, so rerun
+        # then.
         raise Interruption
     transaction.is_fragile = True
     if record.kind and (transaction.asks or record.kind in (typed.SET, typed.SORTED)):
-        # The comparison brings the elements that other nodes have written. And only a collection in memory
-        # shows that a write has left a member as it was.
+        # Loading the collection fetches the elements that other nodes have written. Also, only a cached
+        # collection can show that a write has left a member unchanged.
         with suppress(LimitReached):
             transaction.members(record, record.kind)
     return call.replication.mark(record)
@@ -69,9 +71,9 @@ async def _fetch_mark(call: Call, address: Address) -> str:
     """The mark of a key at its coordinator."""
     services, session = call.server.node, _session_for(call, address)
     bucket = services.buckets.get(address[0])
-    found = await services.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
-    if found is not None:
-        return found
+    remote_mark = await services.replication_of(address[0]).remote_mark(bucket, address[1], call.options)
+    if remote_mark is not None:
+        return remote_mark
     job = job_of(session, MARK, [b"SADIK.MARK", address[1]])
     return str(raise_if_error((await call.server.executor.run_jobs(session, [job]))[0]))
 
@@ -85,7 +87,7 @@ def _session_for(call: Call, address: Address) -> Session:
 def are_unchanged(call: Call, watched: Mapping[Address, str]) -> bool:
     """Whether watched keys are as they were, and no other transaction holds one of their guards."""
     records = [(call.transaction.key(key), known) for (_, key), known in watched.items()]
-    # All keys are looked at, so that one question to the replicas is enough.
+    # Check every key without short-circuiting, so that one round trip to the replicas validates all.
     are_same = [
         _has_mark(call, record, known) and not call.transaction.is_guarded(record)
         for record, known in records
@@ -94,28 +96,29 @@ def are_unchanged(call: Call, watched: Mapping[Address, str]) -> bool:
 
 
 def _has_mark(call: Call, record: Record, known: str) -> bool:
-    """Whether a key still has a mark.
+    """Whether a key still has the mark ``known``.
 
-    The bucket may have got one coordinator since WATCH. The key's coordinator before that still has the mark.
-    It reads from R replicas, so it knows of all changes up to this node's own mark.
+    The bucket may have switched to a single coordinator since WATCH. The key's previous coordinator then
+    still has the mark, and is asked for it. It reads from R replicas, so it sees all changes up to this
+    node's own mark.
     """
-    own, services = _mark_of(call, record), call.server.node
-    if own == known or services.collections.marks.is_own(known):
-        return own == known
+    current, services = _mark_of(call, record), call.server.node
+    if current == known or services.collections.marks.is_own(known):
+        return current == known
     if (earlier := services.routing.earlier_coordinator(record.bucket, record.key)) is None:
         return False
 
     async def marks() -> tuple[str, Reply]:
         with suppress(SadikError):
             words = [b"SADIK.MARK", record.key]
-            return own, await call.server.executor.forwarding.ask(earlier, words, _ASK_MS, record.bucket)
-        return own, None
+            return current, await call.server.executor.forwarding.ask(earlier, words, _ASK_MS, record.bucket)
+        return current, None
 
-    return call.fetched((record.digest, known), marks) == (own, known)
+    return call.fetched((record.digest, known), marks) == (current, known)
 
 
 def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
-    """Let the WATCH of one key run as SADIK.MARK. Any other WATCH gets a task."""
+    """Prepare a WATCH job. With one key it usually runs like SADIK.MARK; otherwise it needs a task."""
     session, services = pipeline.session, server.node
     pipeline.has_watches = True
     if (
@@ -126,7 +129,7 @@ def prepare(server: Services, pipeline: Pipeline, job: Job) -> None:
     ):
         job.is_awaited = pipeline.is_closed = True
     else:
-        # A later UNWATCH gives the session another table, so this mark is then dropped.
+        # A later UNWATCH replaces ``session.watched``, so this mark then goes into a discarded dict.
         job.then = partial(_keep_mark, session.watched, session.bucket)
 
 
@@ -180,7 +183,7 @@ def note_failures(pipeline: Pipeline) -> None:
 
 @asynccontextmanager
 async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator[bool]:
-    """Tell whether watched keys are as they were, and hold their guards meanwhile.
+    """Hold the guards of the watched keys, and yield whether all keys are unchanged.
 
     Raises:
         SadikError: A key cannot be compared.
@@ -194,7 +197,7 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
     guarded = [address for address in watched if call.session.user.may(Right.WRITE, address[0])]
     taken: list[Address] = []
     try:
-        # In one order for all clients, so that one of two transactions gets all of its guards.
+        # All clients lock in the same order, so that one of two competing transactions gets all its guards.
         for address in sorted(guarded):
             if isinstance(reply := await ask(address, b"TAKE"), Failure):
                 raise CommandError(f"EXECABORT Transaction discarded: {reply.code} of a watched key")
@@ -205,7 +208,7 @@ async def unchanged(call: Call, watched: Mapping[Address, str]) -> AsyncIterator
             *(_fetch_mark(call, address) for address in watched)
         )
     except asyncio.CancelledError:
-        # The node stops, and the guards end by themselves.
+        # The node is stopping, and the guards expire by themselves.
         taken.clear()
         raise
     finally:
