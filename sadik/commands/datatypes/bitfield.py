@@ -1,4 +1,4 @@
-"""BITFIELD and BITFIELD_RO: integers of any width at any bit of a string.
+"""BITFIELD and BITFIELD_RO: integers of any width at any bit offset in a string.
 
 This module is compiled (``bitfield.pxd``).
 """
@@ -24,7 +24,7 @@ _ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 
 
 class _Field:
-    """An integer of ``width`` bits, from bit ``offset`` of a string on.
+    """An integer of ``width`` bits that starts at bit ``offset`` of a string.
 
     Attributes:
         stop: The least length in bytes of a string that holds the whole field.
@@ -33,7 +33,7 @@ class _Field:
     def __init__(self, is_signed: bool, width: int, offset: int) -> None:
         self.is_signed, self.width, self.offset = is_signed, width, offset
         self.stop = (offset + width + 7) >> 3
-        # The number of bits behind the field in its last byte.
+        # The number of bits after the field in its last byte.
         self._trailing_bits = self.stop * 8 - offset - width
 
     def read(self, data: bytes | bytearray) -> int:
@@ -77,7 +77,7 @@ _Operation = tuple[bytes, _Field, int, bytes]
 
 
 def _parse(arguments: list[bytes]) -> list[_Operation]:
-    found: list[_Operation] = []
+    operations: list[_Operation] = []
     overflow = b"WRAP"
     at = 0
     while at < len(arguments):
@@ -94,8 +94,8 @@ def _parse(arguments: list[bytes]) -> list[_Operation]:
             continue
         field = _parse_field(words[0], words[1])
         operand = parse_integer(words[2]) if count == 3 else 0
-        found.append((word, field, operand, overflow))
-    return found
+        operations.append((word, field, operand, overflow))
+    return operations
 
 
 def _parse_field(kind: bytes, offset: bytes) -> _Field:
@@ -111,7 +111,7 @@ def _parse_field(kind: bytes, offset: bytes) -> _Field:
 def bitfield(read_only: bool, call: Call) -> Reply:
     """BITFIELD key [GET ... | SET ... | INCRBY ... | OVERFLOW ...]...: reads and writes integers.
 
-    SET answers the old number, and INCRBY the new one. The answer is null if OVERFLOW FAIL has refused the
+    SET returns the old number, and INCRBY the new one. The result is null if OVERFLOW FAIL rejects the
     change.
     """
     operations = _parse(call.arguments[2:])
@@ -123,11 +123,11 @@ def bitfield(read_only: bool, call: Call) -> Reply:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     payload = call.record.payload
     if not length:
-        return [one[1].read(payload) for one in operations]
+        return [operation[1].read(payload) for operation in operations]
     # Checked before a value of that length is built.
     check_string_bytes(call, length)
     data = bytearray(payload.ljust(length, b"\0"))
-    replies = [_apply(one, data) for one in operations]
+    replies = [_apply(operation, data) for operation in operations]
     rewrite(call, bytes(data))
     return replies
 

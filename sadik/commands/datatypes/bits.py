@@ -1,7 +1,7 @@
 """Commands on the bits of a string: bit 0 is the highest bit of the first byte.
 
-Bits past the end are 0, and a write there makes the string longer. Like APPEND, writes read the newest value
-and replace it whole. If two nodes write at the same time, one of the writes is hidden.
+Bits past the end are 0, and a write there extends the string. Like APPEND, a write reads the newest value and
+replaces it as a whole. Of concurrent writes on two nodes, one is hidden (last write wins).
 
 This module is compiled (``bits.pxd``).
 """
@@ -69,24 +69,24 @@ def parse_bit_offset(argument: bytes, width: int = 1) -> int:
 def getbit(call: Call) -> Reply:
     """GETBIT key offset."""
     offset = parse_bit_offset(call.arguments[2])
-    place, bit = offset >> 3, offset & 7
+    byte_index, bit = offset >> 3, offset & 7
     payload = call.record.payload
-    return 1 if place < len(payload) and payload[place] & 0x80 >> bit else 0
+    return 1 if byte_index < len(payload) and payload[byte_index] & 0x80 >> bit else 0
 
 
 def setbit(call: Call) -> Reply:
     """SETBIT key offset value: the old bit."""
     offset = parse_bit_offset(call.arguments[2])
-    place, bit = offset >> 3, offset & 7
+    byte_index, bit = offset >> 3, offset & 7
     wanted = parse_integer(call.arguments[3], _BAD_BIT)
     if wanted not in (0, 1):
         raise CommandError(_BAD_BIT)
     # Checked before a value of that length is built.
-    check_string_bytes(call, place + 1)
-    changed = bytearray(call.record.payload.ljust(place + 1, b"\0"))
+    check_string_bytes(call, byte_index + 1)
+    changed = bytearray(call.record.payload.ljust(byte_index + 1, b"\0"))
     mask = 0x80 >> bit
-    old = changed[place] & mask
-    changed[place] = changed[place] & ~mask | mask * wanted
+    old = changed[byte_index] & mask
+    changed[byte_index] = changed[byte_index] & ~mask | mask * wanted
     rewrite(call, bytes(changed))
     return 1 if old else 0
 
@@ -97,8 +97,8 @@ def _bit_range(call: Call, first: int, length: int, keeps_order: bool) -> tuple[
     ``length`` is the string's length in bytes.
 
     Args:
-        keeps_order: Two negative places in the wrong order are an empty range. Without this option both may
-            lie before the string, and then mean its first byte or bit.
+        keeps_order: Two negative offsets in the wrong order give an empty range. Otherwise both may lie
+            before the start of the string, and are clamped to its first byte or bit.
     """
     words = call.arguments[first:]
     if not words:
@@ -126,8 +126,8 @@ def _bits(payload: bytes, start: int, stop: int, outside: int) -> bytes:
         return whole
     part = bytearray(whole)
     head, tail = 0xFF00 >> (start & 7) & 0xFF, 0xFF >> ((stop - 1 & 7) + 1)
-    for place, mask in ((0, head), (-1, tail)):
-        part[place] = part[place] | mask if outside else part[place] & ~mask
+    for byte_index, mask in ((0, head), (-1, tail)):
+        part[byte_index] = part[byte_index] | mask if outside else part[byte_index] & ~mask
     return bytes(part)
 
 
@@ -162,10 +162,10 @@ def bitpos(call: Call) -> Reply:
         return -1
     part = _bits(payload, start, stop, 1 - wanted)
     skipped = 0 if wanted else 0xFF
-    for place in range(len(part)):
-        if part[place] != skipped:
-            found = part[place] ^ skipped
-            return ((start >> 3) + place) * 8 + 8 - found.bit_length()
+    for byte_index in range(len(part)):
+        if part[byte_index] != skipped:
+            matching_bits = part[byte_index] ^ skipped
+            return ((start >> 3) + byte_index) * 8 + 8 - matching_bits.bit_length()
     return -1 if wanted or len(call.arguments) > 4 else len(payload) * 8
 
 

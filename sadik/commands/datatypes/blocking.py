@@ -1,11 +1,11 @@
-"""Blocking pops, and pops from the first of several keys that has an element.
+"""Blocking pops, and pops from the first non-empty of several keys: BLPOP, BLMOVE, LMPOP, BZPOPMIN, ...
 
 A client gets an element only after an ordinary pop has removed it, so no element goes to two clients. If the
-client has gone by then, the element is put back. In MULTI and in scripts no command waits.
+client has disconnected by then, the element is pushed back. Inside MULTI and scripts, no command blocks.
 
-Each command has a handler that pops without waiting, and a coroutine that tries key after key by other
-commands (``commands/waiting.py``). The coroutine runs if the command has to wait, or has keys of several
-coordinators.
+Each command has a synchronous handler that pops without blocking, and a coroutine that tries one key after
+another by issuing ordinary commands (``commands/waiting.py``). The coroutine runs if the command has to
+block, or if its keys have several coordinators.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from sadik.kernels import typed
 T = TypeVar("T")
 
 _PAUSES_S: Final = (0.05, 0.2, 1.0)
-"""The pauses before a step is repeated, if it was refused for want of nodes."""
+"""The backoff before each retry of a command that was rejected because nodes are unavailable."""
 
 
 def _timeout_s(call: Call, text: bytes) -> float:
@@ -79,20 +79,20 @@ async def _first_with_elements(
 ) -> tuple[bytes, Sequence[T]] | None:
     """The first key for which ``attempt`` finds something, with the result. A timeout of None never waits."""
     if timeout_s is not None and call.pipeline.may_wait:
-        places = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
+        watched_keys = [Watched(call.session.bucket, key, kind) for key in dict.fromkeys(keys)]
         waiting = call.server.waiting
-        return await waiting.first(call.session, places, timeout_s, attempt, call.job.has_tried, pops)
+        return await waiting.first(call.session, watched_keys, timeout_s, attempt, call.job.has_tried, pops)
     return await first_of(keys, attempt)
 
 
 async def _run_for_elements(call: Call, *arguments: bytes) -> list[bytes]:
     """Run a command, and return the elements of its reply as a list."""
-    found = await run(call, *arguments)
-    return [found] if isinstance(found, bytes) else found or []
+    reply = await run(call, *arguments)
+    return [reply] if isinstance(reply, bytes) else reply or []
 
 
 async def _run_with_retries(call: Call, *arguments: bytes) -> Any:
-    """Run a command like ``run``. Repeat it if a node is unavailable, and the command has done nothing."""
+    """Like ``run``, but retry if a node is unavailable and the command is known to have had no effect."""
     for pause_s in _PAUSES_S:
         try:
             return await run(call, *arguments)
@@ -104,8 +104,11 @@ async def _run_with_retries(call: Call, *arguments: bytes) -> Any:
 
 
 async def _put_back(call: Call, words: list[bytes]) -> bool:
-    """Write the elements of a client that has gone; False if that is refused. Raises if it is unknown."""
-    # The client may have gone because its user has lost the right to write.
+    """Run the write that restores the elements of a disconnected client.
+
+    Returns False if the write is rejected, and raises if its outcome is unknown.
+    """
+    # Run with all permissions: the client may be gone because its user has lost the permission to write.
     session = Session.of_node(call.session.bucket, 3, call.session.quorums)
     session.from_node = False
     (reply,) = await call.server.executor.execute(session, [words], is_part=True)
@@ -121,16 +124,16 @@ async def _put_back(call: Call, words: list[bytes]) -> bool:
 def _pop_now(call: Call, keys: Sequence[bytes], end: bytes, count: int) -> tuple[bytes, list[Any], int]:
     """Pop one part from the first key with elements. Returns the key, the elements, and the count left."""
     for key in keys:
-        owner = call.transaction.key(key)
+        key_record = call.transaction.key(key)
         if end in (b"MIN", b"MAX"):
-            members, left = pop_part_of_members(call, owner, count, end == b"MAX")
+            members, left = pop_part_of_members(call, key_record, count, end == b"MAX")
             if members:
                 return key, members, left
             continue
-        found = OrderedCollection(call, owner)
-        if found.length:
-            values = found.pop(count, end == b"LEFT")
-            return key, values, min(count, found.length) - len(values)
+        collection = OrderedCollection(call, key_record)
+        if collection.length:
+            values = collection.pop(count, end == b"LEFT")
+            return key, values, min(count, collection.length) - len(values)
     return b"", [], 0
 
 
@@ -160,7 +163,7 @@ def _pop_several_part(keys: Sequence[bytes], end: bytes, count: int, call: Call)
 
 def _all_of_one_key(replies: Sequence[Any]) -> Reply:
     """The elements of all parts of a pop. A later error is dropped, because the client must get them."""
-    return [replies[0][0], [one for reply in replies if isinstance(reply, list) for one in reply[1]]]
+    return [replies[0][0], [element for reply in replies if isinstance(reply, list) for element in reply[1]]]
 
 
 def move_now(call: Call) -> Reply:
@@ -183,15 +186,15 @@ async def _pop_list(
 ) -> Reply:
     """The key and the elements of the first list that has any."""
     waits = timeout_s is not None and call.pipeline.may_wait
-    # An exact bucket waits for its next owner by itself.
+    # A strongly consistent bucket waits for its next leader by itself, and needs no retries.
     step = partial(_run_with_retries if waits and not call.replication.is_linearizable else run, call)
 
     async def attempt(key: bytes) -> list[bytes]:
         return await step(end[:1] + b"POP", key, b"%d" % count) or []
 
     async def pop_any(keys: list[bytes]) -> tuple[bytes, list[bytes]] | None:
-        found = await step(b"LMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
-        return (found[0], found[1]) if found else None
+        popped = await step(b"LMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
+        return (popped[0], popped[1]) if popped else None
 
     async def put_back(key: bytes, values: Sequence[bytes]) -> bool:
         return await _put_back(call, [end[:1] + b"PUSH", key, *reversed(values)])
@@ -200,8 +203,8 @@ async def _pop_list(
         values = [reply[1]] if isinstance(reply[1], bytes) else reply[1]
         return NO_ARRAY if await put_back(reply[0], values) else reply
     pops = Pops(pop_any, partial(step, b"LLEN"), put_back)
-    found = await _first_with_elements(call, keys, typed.LIST, timeout_s, attempt, pops)
-    return NO_ARRAY if found is None else [found[0], shape(found[1])]
+    popped = await _first_with_elements(call, keys, typed.LIST, timeout_s, attempt, pops)
+    return NO_ARRAY if popped is None else [popped[0], shape(popped[1])]
 
 
 async def pop_one(call: Call, *, end: bytes) -> Reply:
@@ -225,10 +228,10 @@ async def move(call: Call) -> Reply:
     async def attempt(key: bytes) -> list[bytes]:
         return await _run_for_elements(call, b"LMOVE", key, destination, *ends)
 
-    found = await _first_with_elements(call, [source], typed.LIST, _timeout_s(call, timeout), attempt)
-    if found is None:
+    moved = await _first_with_elements(call, [source], typed.LIST, _timeout_s(call, timeout), attempt)
+    if moved is None:
         return NO_ARRAY if call.pipeline.may_wait else None
-    return found[1][0]
+    return moved[1][0]
 
 
 # Sorted sets.
@@ -241,8 +244,8 @@ async def _pop_sorted(
         return [(name, score) for name, score in await run(call, b"ZPOP" + end, key, b"%d" % count)]
 
     async def pop_any(keys: list[bytes]) -> tuple[bytes, list[tuple[bytes, float]]] | None:
-        found = await run(call, b"ZMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
-        return (found[0], [(name, score) for name, score in found[1]]) if found else None
+        popped = await run(call, b"ZMPOP", b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % count)
+        return (popped[0], [(name, score) for name, score in popped[1]]) if popped else None
 
     async def put_back(key: bytes, members: Sequence[tuple[bytes, float]]) -> bool:
         pairs = [word for name, score in members for word in (repr(score).encode(), name)]
@@ -255,22 +258,22 @@ async def _pop_sorted(
 async def pop_member(call: Call, *, end: bytes) -> Reply:
     """BZPOPMIN and BZPOPMAX key [key ...] timeout: the key, the member and its score."""
     *keys, timeout = call.arguments[1:]
-    found = await _pop_sorted(call, keys, end, 1, _timeout_s(call, timeout))
-    if found is None:
+    popped = await _pop_sorted(call, keys, end, 1, _timeout_s(call, timeout))
+    if popped is None:
         return NO_ARRAY
-    key, ((name, score),) = found
+    key, ((name, score),) = popped
     return [key, name, score]
 
 
 async def pop_members(call: Call, *, waits: bool) -> Reply:
     """ZMPOP numkeys key [key ...] {MIN | MAX} [COUNT count]. BZMPOP has a timeout before that."""
     keys, end, count = _parse_multi_pop(call.arguments[1 + waits :], (b"MIN", b"MAX"))
-    found = await _pop_sorted(call, keys, end, count, _timeout_s(call, call.arguments[1]) if waits else None)
-    return NO_ARRAY if found is None else found
+    popped = await _pop_sorted(call, keys, end, count, _timeout_s(call, call.arguments[1]) if waits else None)
+    return NO_ARRAY if popped is None else popped
 
 
 def _waiting_row(name: str, since: str, summary: str, end: bytes) -> Command:
-    """The row of a command with keys, and a timeout behind them."""
+    """The table row of a blocking pop whose arguments are keys followed by a timeout."""
     flags = ("write", "blocking", "fast") if "z" in name else ("write", "blocking")
     return Command(
         *(name, -3, flags, 1, -2, 1, _group(name), since, summary, partial(pop_one_now, end)),
@@ -288,7 +291,7 @@ def _move_row(name: str, arity: int, since: str, summary: str) -> Command:
 
 
 def _counted_row(name: str, summary: str) -> Command:
-    """The row of a command whose keys follow their number."""
+    """The table row of a pop whose keys follow ``numkeys``."""
     waits = name.startswith("b")
     flags = ("write", "blocking", "movablekeys") if waits else ("write", "movablekeys")
     ends = (b"MIN", b"MAX") if "z" in name else (b"LEFT", b"RIGHT")

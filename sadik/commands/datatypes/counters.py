@@ -1,7 +1,8 @@
-"""Counters: INCR and its variants.
+"""Counter commands: INCR and its variants.
 
-Each node keeps the sum of its own increments, and the sums add up. So all concurrent increments count, also
-on both sides of a split. SET and DEL reset a counter.
+A counter is a CRDT. Each node keeps the sum of its own increments, and the value is the total of these sums.
+All concurrent increments therefore count, even on both sides of a network partition. SET and DEL reset a
+counter.
 
 This module is compiled (``counters.pxd``).
 """
@@ -34,8 +35,8 @@ _DECIMALS: Final = 17
 
 def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -> int:
     """Parse a decimal number, rounded to the fixed-point units of counters. Raises ``CommandError``."""
-    if (plain := units_of(text)) is not None:
-        return plain
+    if (exact_units := units_of(text)) is not None:
+        return exact_units
     if not _FLOAT.fullmatch(text) or len(text) > _DIGITS_MAX:
         raise CommandError(refusal)
     number = Decimal(text.decode())
@@ -54,16 +55,16 @@ def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -
 
 
 def add_whole(record: Record, amount: int, refusal: str = NOT_AN_INTEGER) -> int:
-    """Add to a counter, and return its new value. Raises ``refusal`` if the record holds no whole number."""
+    """Add to a counter and return its new value. The error is ``refusal`` if it holds no integer."""
     before = record.whole_sum
     if before is None or not INT64_MIN <= before <= INT64_MAX:
         text = record.shown
         before = 0 if text is None else parse_integer(text, refusal)
-    found = before + amount
-    if not INT64_MIN <= found <= INT64_MAX:
+    total = before + amount
+    if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
     record.add(amount * UNIT)
-    return found
+    return total
 
 
 def add_amount(record: Record, units: int, refusal: str = "ERR value is not a valid float") -> bytes:
@@ -71,7 +72,7 @@ def add_amount(record: Record, units: int, refusal: str = "ERR value is not a va
     text = record.payload if record.exists else b"0"
     before = units_of(text)
     if before is None:
-        # The text is not in the form of counters. It is written anew, and is a counter from now on.
+        # The text is not in the canonical form of a counter. Rewrite it, so that it is a counter from now on.
         before = parse_amount(text, refusal)
         record.put(text_of(before), record.expires_at_ms)
     if not -LIMIT <= before + units < LIMIT:
@@ -92,19 +93,19 @@ def _increase(sign: int, call: Call) -> Reply:
         raise CommandError("ERR decrement would overflow")
     record = call.record
     existed = record.exists
-    found = add_whole(record, sign * amount)
+    total = add_whole(record, sign * amount)
     if not existed:
         _expire_new(call)
-    return found
+    return total
 
 
 def increase_by_float(call: Call) -> Reply:
     """INCRBYFLOAT key increment."""
     existed = call.record.exists
-    found = add_amount(call.record, parse_amount(call.arguments[2]))
+    total = add_amount(call.record, parse_amount(call.arguments[2]))
     if not existed:
         _expire_new(call)
-    return found
+    return total
 
 
 _FLAGS: Final = ("write", "denyoom", "fast")

@@ -12,9 +12,9 @@ cdef class FieldPlaces:
 
 
 cpdef FieldPlaces parse_fields(list words)
-@cython.locals(places=FieldPlaces, at=Py_ssize_t, has_several=bint)
+@cython.locals(positions=FieldPlaces, at=Py_ssize_t, has_several=bint)
 cpdef tuple parse_hexpire(list words, bytes unit, now_ms)
-@cython.locals(places=FieldPlaces, at=Py_ssize_t, has_timer=bint)
+@cython.locals(positions=FieldPlaces, at=Py_ssize_t, has_timer=bint)
 cpdef tuple parse_options(list words, now_ms, bint has_values)
 cdef FieldPlaces _places(list words, Py_ssize_t at, Py_ssize_t step, refusal)
 cdef _time(list words, Py_ssize_t at, bytes unit, now_ms)

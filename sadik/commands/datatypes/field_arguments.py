@@ -1,4 +1,4 @@
-"""The arguments of the commands for fields that expire. Options may stand before or behind the fields.
+"""Argument parsing for the hash field expiry commands. Options may come before or after the fields.
 
 This module is compiled (``field_arguments.pxd``).
 """
@@ -43,7 +43,7 @@ None keeps the old expiry.
 
 
 def first_field(words: list[bytes]) -> int:
-    """The position of the first field, for ``Command.skipped``. The arguments may be wrong."""
+    """The position of the first field, for ``Command.skipped``. The arguments are not validated yet."""
     for at in range(2, len(words)):
         if option_word(words[at]) == b"FIELDS":
             return at + 2
@@ -65,42 +65,42 @@ def parse_fields(words: list[bytes]) -> FieldPlaces:
 def parse_hexpire(words: list[bytes], unit: bytes, now_ms: int) -> FieldArguments:
     """The arguments of HEXPIRE and its variants. ``unit`` is a key of ``UNITS``."""
     when = _time(words, 2, unit, now_ms)
-    places, condition, has_several, at = None, b"", False, 3
+    positions, condition, has_several, at = None, b"", False, 3
     while at < len(words):
         word = option_word(words[at])
         if word == b"FIELDS":
-            if places is not None:
+            if positions is not None:
                 raise CommandError(_TWICE)
             if at + 2 >= len(words):
                 raise CommandError(_NO_COUNT)
-            places = _places(words, at, 1, "ERR Parameter `numFields` should be greater than 0")
-            at = places.at(places.count)
+            positions = _places(words, at, 1, "ERR Parameter `numFields` should be greater than 0")
+            at = positions.at(positions.count)
         elif word in (b"NX", b"XX", b"GT", b"LT"):
             has_several |= condition not in (b"", word)
             condition, at = word, at + 1
         else:
             raise _unknown_argument(words[at])
-    if places is None:
+    if positions is None:
         raise CommandError(_MISSING)
     if has_several:
         raise CommandError("ERR Multiple condition flags specified")
-    return places, condition, when
+    return positions, condition, when
 
 
 def parse_options(words: list[bytes], now_ms: int, has_values: bool) -> FieldArguments:
     """The arguments of HSETEX, which has values, or of HGETEX."""
     without_time = b"KEEPTTL" if has_values else b"PERSIST"
     when = -1 if has_values else None
-    places, condition, has_timer, at = None, b"", False, 2
+    positions, condition, has_timer, at = None, b"", False, 2
     while at < len(words):
         word = option_word(words[at])
         if word == b"FIELDS":
-            if places is not None:
+            if positions is not None:
                 raise CommandError(_TWICE)
             if at + 1 == len(words):
                 raise CommandError(_NO_COUNT)
-            places = _places(words, at, 1 + has_values, "ERR invalid number of fields")
-            at = places.at(places.count)
+            positions = _places(words, at, 1 + has_values, "ERR invalid number of fields")
+            at = positions.at(positions.count)
         elif word in UNITS or word == without_time:
             if has_timer:
                 timers = f"EX, PX, EXAT, PXAT or {without_time.decode()}"
@@ -114,13 +114,13 @@ def parse_options(words: list[bytes], now_ms: int, has_values: bool) -> FieldArg
             condition, at = word, at + 1
         else:
             raise _unknown_argument(words[at])
-    if places is None:
+    if positions is None:
         raise CommandError(_MISSING)
-    return places, condition, when
+    return positions, condition, when
 
 
 def _places(words: list[bytes], at: int, step: int, refusal: str) -> FieldPlaces:
-    """The positions of the fields behind the word FIELDS, which stands at ``at``."""
+    """The positions of the fields that follow the keyword FIELDS at position ``at``."""
     count = parse_integer(words[at + 1], refusal)
     if not 0 < count <= _COUNT_MAX:
         raise CommandError(refusal)

@@ -1,4 +1,4 @@
-"""GEOADD, and the reads of named places. A place is a member of a sorted set (``geohash.py``).
+"""GEOADD, GEOPOS, GEOHASH and GEODIST. A location is a sorted set member (``geohash.py``).
 
 This module is compiled (``geo.pxd``).
 """
@@ -37,7 +37,7 @@ _GEOADD_WORDS: Final = (b"NX", b"XX", b"CH")
 
 
 def parse_point(longitude: bytes, latitude: bytes) -> Point:
-    """A point within the limits. Raises ``CommandError``."""
+    """Parse a longitude and a latitude. Raises ``CommandError`` if they are out of range."""
     east, north = parse_score(longitude), parse_score(latitude)
     if abs(east) > LONGITUDE_MAX or abs(north) > LATITUDE_MAX:
         raise CommandError(f"ERR invalid longitude,latitude pair {east:f},{north:f}")
@@ -45,7 +45,7 @@ def parse_point(longitude: bytes, latitude: bytes) -> Point:
 
 
 def parse_unit(word: bytes) -> float:
-    """The metres of a unit. Raises ``CommandError``."""
+    """Parse a distance unit into its length in metres. Raises ``CommandError``."""
     if (metres := _UNITS_M.get(option_word(word))) is None:
         raise CommandError("ERR unsupported unit provided. please use M, KM, FT, MI")
     return metres
@@ -78,7 +78,7 @@ def _parse_places(arguments: list[bytes]) -> tuple[frozenset[bytes], list[Point]
 
 
 def _check_places(arguments: list[bytes]) -> RequestOptions:
-    """Refuse a GEOADD with a wrong place before it is cut into parts. A single place has no parts."""
+    """Reject an invalid GEOADD before it is split into parts. One with a single location is never split."""
     if len(arguments) > 5:
         _parse_places(arguments)
     return DEFAULT
@@ -100,12 +100,14 @@ def _points(call: Call, members: list[Record]) -> list[Point | None]:
 def geopos(call: Call) -> Reply:
     """GEOPOS key [member ...]."""
     protocol = call.session.protocol
-    return [NO_ARRAY if one is None else point_reply(one, protocol) for one in _points(call, call.elements)]
+    return [
+        NO_ARRAY if point is None else point_reply(point, protocol) for point in _points(call, call.elements)
+    ]
 
 
 def geohash(call: Call) -> Reply:
     """GEOHASH key [member ...]."""
-    return [None if one is None else text_of(one) for one in _points(call, call.elements)]
+    return [None if point is None else text_of(point) for point in _points(call, call.elements)]
 
 
 def geodist(call: Call) -> Reply:
@@ -116,8 +118,10 @@ def geodist(call: Call) -> Reply:
     unit_m = parse_unit(unit[0]) if unit else 1.0
     if max(len(names[0]), len(names[1])) > ELEMENT_BYTES_MAX:
         raise long_element_error()
-    one, other = _points(call, [call.transaction.element(call.record, typed.SORTED, name) for name in names])
-    return None if one is None or other is None else distance_reply(distance_m(one, other) / unit_m)
+    first, second = _points(
+        call, [call.transaction.element(call.record, typed.SORTED, name) for name in names]
+    )
+    return None if first is None or second is None else distance_reply(distance_m(first, second) / unit_m)
 
 
 _READ: Final = ("readonly",)

@@ -1,7 +1,8 @@
-"""GEOSEARCH, and its older forms GEORADIUS and GEORADIUSBYMEMBER: the places in a circle or in a box.
+"""GEOSEARCH, and its older forms GEORADIUS and GEORADIUSBYMEMBER: the locations in a circle or a box.
 
-A search looks only at the ranges of scores that cover its area (``geohash.cover``). A large search runs in
-parts. A place that does not change meanwhile comes exactly once, and no place comes twice.
+A search scans only the score ranges that cover its area (``geohash.cover``). A large search runs in parts,
+between which the set may change. A location that stays unchanged is returned exactly once, and none is
+returned twice.
 
 This module is compiled (``geo_search.pxd``).
 """
@@ -37,7 +38,7 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import typed
 
 _STEP: Final = 2000
-"""The number of places that one step measures or shows, in a few milliseconds."""
+"""The number of locations that one step tests or encodes, which takes a few milliseconds."""
 _FULL_SCAN_MAX: Final = 10
 """A set of at most this size is searched whole, which is cheaper than finding the area's cells."""
 _DETAILS: Final = frozenset({b"WITHDIST", b"WITHHASH", b"WITHCOORD"})
@@ -58,15 +59,15 @@ _CONFLICTING_OPTIONS: Final = {
 _NO_AREA: Final = GeoCircle(0.0)
 
 Hit = tuple[float, float, bytes]
-"""A place that was found: its distance in metres, its score and its name."""
+"""A matching location: its distance in metres, its score and its name."""
 
 
 class GeoSearch:
-    """One search for places. It parses its options first, and then runs in steps.
+    """One geo search. It parses its options first, and then runs in steps.
 
     Args:
-        collection: The places; None if the key is missing.
-        destination: The key that gets the result; None if the client gets it.
+        collection: The sorted set of locations; None if the key is missing.
+        destination: The key that stores the result; None if the result goes to the client.
     """
 
     def __init__(self, collection: kernel.CollectionIndex | None, destination: bytes | None = None) -> None:
@@ -78,7 +79,8 @@ class GeoSearch:
         self._count: int | None = None
         self._order = b""
         self._stores_distances = False
-        # The ranges of scores that are left, the score and name that were read last, and the earlier hits.
+        # The scan state: the remaining score ranges, the score and name read last, and the names of earlier
+        # hits.
         self._ranges: list[tuple[int, int]] = []
         self._last: tuple[float, bytes] | None = None
         self._seen: set[bytes] = set()
@@ -86,7 +88,7 @@ class GeoSearch:
     # Options.
 
     def take_options(self, arguments: list[bytes], at: int, options: dict[bytes, int]) -> None:
-        """Take the arguments from a position on. Raises ``CommandError``."""
+        """Parse the options from position ``at`` on. Raises ``CommandError``."""
         while at < len(arguments):
             word = option_word(arguments[at])
             count = options.get(word, len(arguments))
@@ -105,7 +107,7 @@ class GeoSearch:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
     def take(self, word: bytes, operands: list[bytes]) -> None:
-        """Take one option. Raises ``CommandError``."""
+        """Apply one option. Raises ``CommandError``."""
         if _CONFLICTING_OPTIONS.get(word) in self._given:
             raise CommandError(SYNTAX_ERROR)
         self._given.add(word)
@@ -136,7 +138,7 @@ class GeoSearch:
                 self._stores_distances = word == b"STOREDIST"
 
     def _take_unit(self, unit: bytes, least: float, name: str) -> None:
-        """Check the least of some lengths, and take their unit."""
+        """Reject a negative length (``least`` is the smallest one given), and parse the unit."""
         if least < 0:
             raise CommandError(f"ERR {name} cannot be negative")
         self._unit_m = parse_unit(unit)
@@ -144,7 +146,7 @@ class GeoSearch:
     # The search.
 
     def run(self, call: Call) -> Reply:
-        """Find the places, and store or show them. Only a search with several pages needs steps."""
+        """Find the locations, and store or return them. Only a search of several pages needs steps."""
         collection, protocol = self._collection, call.session.protocol
         hits: list[Hit] = []
         if collection is not None:
@@ -161,13 +163,13 @@ class GeoSearch:
     def _steps(
         self, collection: kernel.CollectionIndex, runs: list[list[Hit]], protocol: int
     ) -> Steps[Handler]:
-        """Search the further pages. Each step sorts its own hits, so no sort holds up other clients."""
+        """Search the remaining pages. Each step sorts only its own hits, so no sort blocks for long."""
         while self._ranges:
             self._seen.update([hit[2] for hit in runs[-1]])
             yield
             runs.append(self._next_hits(collection))
-        found = heapq.merge(*runs, reverse=self._order == b"DESC") if self._is_sorted() else chain(*runs)
-        hits = islice(found, self._count)
+        ordered = heapq.merge(*runs, reverse=self._order == b"DESC") if self._is_sorted() else chain(*runs)
+        hits = islice(ordered, self._count)
         if self._destination is not None:
             return Replacement(self._destination, typed.SORTED, (self._stored(hit) for hit in hits))
         parts = []
@@ -182,7 +184,7 @@ class GeoSearch:
         return bool(self._order) or (self._count is not None and b"ANY" not in self._given)
 
     def _next_hits(self, collection: kernel.CollectionIndex) -> list[Hit]:
-        """The places of the next page that lie in the area, in the wanted order."""
+        """The locations of the next page that lie in the area, in the requested order."""
         hits: list[Hit] = []
         enough = self._count if b"ANY" in self._given else None
         for name, score in self._next_page(collection):
@@ -203,7 +205,7 @@ class GeoSearch:
         page: list[tuple[bytes, float]] = []
         passed = 0
         if self._last is not None:
-            # Ranks move while others add and remove, so the last member's score and name say where to go on.
+            # Concurrent writes shift the ranks, so the scan resumes after the last member's score and name.
             passed = bisect_right(range(len(collection)), self._last, key=partial(_order_at, collection))
         while self._ranges:
             low, high = self._ranges[0]
@@ -252,7 +254,7 @@ def georadius(centre: bytes, options: dict[bytes, int], call: Call) -> Reply:
     """GEORADIUS key longitude latitude radius unit ..., and GEORADIUSBYMEMBER key member radius unit ....
 
     Args:
-        centre: The option of GEOSEARCH that the arguments behind the key stand for.
+        centre: The GEOSEARCH option that corresponds to the arguments after the key.
     """
     collection, at = call.members(typed.SORTED), 2 + _SEARCH_OPTIONS[centre]
     search = GeoSearch(collection)
@@ -269,7 +271,7 @@ def _run(call: Call, search: GeoSearch, at: int, options: dict[bytes, int]) -> R
 
 
 def _stored_key(first_option: int, arguments: Sequence[bytes]) -> bytes | None:
-    """The key behind the last STORE or STOREDIST."""
+    """The key that follows the last STORE or STOREDIST."""
     key, rest = None, iter(arguments[first_option:])
     for word in rest:
         if option_word(word) in _STORES:

@@ -27,7 +27,7 @@ cpdef tuple point_of(score)
 cdef uint64_t _gathered(uint64_t bits) except? 0
 cdef double _middle(uint64_t step, double limit) except? 0
 @cython.locals(first=double, second=double, across=double, along=double, haversine=double)
-cpdef double distance_m(tuple one, tuple other) except? -1
+cpdef double distance_m(tuple origin, tuple other) except? -1
 cdef double _radians(double angle) noexcept
 cdef uint64_t _interleaved(tuple point, double latitude_max) except? 0
 @cython.locals(bits=uint64_t, shift=int)

@@ -1,9 +1,10 @@
-"""Places on the earth as scores of sorted sets, and the ranges of scores that cover an area.
+"""Geohash encoding of locations as sorted set scores, and the score ranges that cover an area.
 
-Longitude and latitude are each cut into 2^26 steps. A score has the bits of both step numbers in turn. So all
-scores with the same first bits lie in one rectangle, a *cell*, and each cell is one range of scores.
+Longitude and latitude are each quantized into 2^26 steps. A score interleaves the bits of the two step
+numbers. All scores with a common prefix therefore lie in one rectangle, a *cell*, and each cell is one range
+of scores.
 
-The numbers and the order of the operations are those that give Redis' results to the last bit.
+The constants and the order of the floating-point operations reproduce Redis' results to the last bit.
 
 This module is compiled (``geohash.pxd``).
 """
@@ -21,11 +22,11 @@ _EARTH_RADIUS_M: Final = 6372797.560856
 
 _STEPS: Final = 1 << 26
 ALL_SCORES: Final = (0, 4 * _STEPS * _STEPS)
-"""The score range of all places. The eastern and northern edges have step 2^26, which needs another bit."""
+"""The score range of all locations. The eastern and northern edges have step 2^26, so one more bit."""
 _CELLS_MAX: Final = 16
 """The most cells that cover an area. More cells would fit closer, but each costs a lookup."""
 _MARGIN: Final = 1e-5
-"""Degrees around an area that make up for rounding: about a metre."""
+"""The margin around an area that absorbs rounding errors, in degrees: about a metre."""
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _UINT64_MAX: Final = (1 << 64) - 1
 _MASKS: Final = [_UINT64_MAX // ((1 << (1 << at)) + 1) for at in range(6)]
@@ -88,10 +89,10 @@ def text_of(point: Point) -> bytes:
     return bytes([_ALPHABET[bits >> shift & 31] for shift in range(47, 0, -5)]) + b"0"
 
 
-def distance_m(one: Point, other: Point) -> float:
+def distance_m(origin: Point, other: Point) -> float:
     """The distance on a sphere, by the haversine formula."""
-    first, second = _radians(one[1]), _radians(other[1])
-    across = math.sin((_radians(other[0]) - _radians(one[0])) / 2)
+    first, second = _radians(origin[1]), _radians(other[1])
+    across = math.sin((_radians(other[0]) - _radians(origin[0])) / 2)
     if not across:
         return _EARTH_RADIUS_M * abs(second - first)
     along = math.sin((second - first) / 2)
@@ -111,7 +112,7 @@ class GeoCircle:
         return distance if distance <= self.radius_m else None
 
     def reach(self, latitude: float) -> tuple[float, float]:
-        """The degrees of longitude and of latitude that the area reaches from a centre at a latitude."""
+        """How far the area extends from a centre at ``latitude``, in degrees of longitude and latitude."""
         angle, centre = self.radius_m / _EARTH_RADIUS_M, _radians(abs(latitude))
         if centre + angle >= pi / 2:
             return LONGITUDE_MAX, degrees(angle)
@@ -139,7 +140,7 @@ class GeoBox:
 
 
 def cover(centre: Point, area: GeoCircle | GeoBox) -> list[tuple[int, int]]:
-    """Ascending ranges ``low`` <= score < ``high`` that hold all places of an area, and some around it."""
+    """Ascending ranges ``low`` <= score < ``high`` that contain the whole area, and some margin."""
     east, north = area.reach(centre[1])
     (rows,) = _steps_around(centre[1], north, LATITUDE_MAX)
     # An area across the date line has a part at each end of the longitudes.
@@ -150,14 +151,16 @@ def cover(centre: Point, area: GeoCircle | GeoBox) -> list[tuple[int, int]]:
     odd = {_spread(column) << 1 for part in parts for column in _cells(part, shift)}
     size = 1 << 2 * shift
     ranges: list[tuple[int, int]] = []
-    for cell in sorted([even | one for even in map(_spread, _cells(rows, shift)) for one in odd]):
+    for cell in sorted(
+        [even | column_bits for even in map(_spread, _cells(rows, shift)) for column_bits in odd]
+    ):
         low = ranges.pop()[0] if ranges and ranges[-1][1] == cell * size else cell * size
         ranges.append((low, (cell + 1) * size))
     return ranges
 
 
 def _steps_around(middle: float, reach: float, limit: float) -> list[tuple[int, int]]:
-    """The first and the last step of a stretch, if any of it lies within the limits."""
+    """The first and last step of ``middle`` +/- ``reach``. Empty if all of it is outside the limits."""
     low, high = max(middle - reach - _MARGIN, -limit), min(middle + reach + _MARGIN, limit)
     return [(_step(low, limit), _step(high, limit))] if low <= high else []
 

@@ -1,4 +1,4 @@
-"""Fields of hashes that expire: HEXPIRE and its variants, HGETEX and HSETEX.
+"""Hash field expiry: HEXPIRE and its variants, HGETEX and HSETEX.
 
 Other commands write such a field with ``put_field``. They read its expiry from ``Record.expires_at_ms``, or
 from ``Collection.expiry``.
@@ -39,9 +39,9 @@ FieldHandler = Callable[[Call, Record], Reply]
 
 
 def put_field(call: Call, field: Record, value: bytes, when: int) -> None:
-    """Write a field of an open hash, which expires at ``when``; -1 is never.
+    """Write a field of an opened hash, to expire at ``when`` (-1 for never).
 
-    A time that has passed removes the field. The caller then ends with ``Record.forget_expiry`` of the key.
+    A time in the past deletes the field. The caller must then call ``Record.forget_expiry`` on the key.
     """
     if when == -1:
         field.put(value)
@@ -71,47 +71,47 @@ def _change_expiry(call: Call, field: Record, when: int) -> int:
     return _CHANGED
 
 
-def _check_names(call: Call, places: FieldPlaces) -> None:
-    for number in range(places.count):
-        if len(call.arguments[places.at(number)]) > ELEMENT_BYTES_MAX:
+def _check_names(call: Call, positions: FieldPlaces) -> None:
+    for number in range(positions.count):
+        if len(call.arguments[positions.at(number)]) > ELEMENT_BYTES_MAX:
             raise long_element_error()
 
 
-def _fields(call: Call, places: FieldPlaces, size: int = 0) -> tuple[list[Record], int]:
+def _fields(call: Call, positions: FieldPlaces, size: int = 0) -> tuple[list[Record], int]:
     """Open the records of the fields of one part. Returns them, and ``size`` plus their bytes."""
-    transaction, found = call.transaction, []
-    for number in range(min(places.count, _PART_FIELDS)):
-        field = transaction.element(call.record, typed.HASH, call.arguments[places.at(number)])
+    transaction, fields = call.transaction, []
+    for number in range(min(positions.count, _PART_FIELDS)):
+        field = transaction.element(call.record, typed.HASH, call.arguments[positions.at(number)])
         if size and size + len(field.stored) > transaction.read_bytes_max:
             raise transaction.store.too_much()
         size += len(field.stored)
-        found.append(field)
-    return found, size
+        fields.append(field)
+    return fields, size
 
 
-def _for_each(call: Call, places: FieldPlaces, each: FieldHandler) -> Reply:
+def _for_each(call: Call, positions: FieldPlaces, each: FieldHandler) -> Reply:
     """An array with the result of ``each`` for each field."""
-    _check_names(call, places)
-    return _for_part(places, each, 0, call)
+    _check_names(call, positions)
+    return _for_part(positions, each, 0, call)
 
 
-def _for_part(places: FieldPlaces, each: FieldHandler, size: int, call: Call) -> Reply:
+def _for_part(positions: FieldPlaces, each: FieldHandler, size: int, call: Call) -> Reply:
     check_kind(call.record, typed.HASH)
     mark = len(call.transaction.log)
-    fields, size = _fields(call, places, size)
+    fields, size = _fields(call, positions, size)
     replies = [each(call, field) for field in fields]
     if len(call.transaction.log) > mark:
         call.record.forget_expiry()
-    rest = places.after(_PART_FIELDS)
+    rest = positions.after(_PART_FIELDS)
     return replies if rest is None else Partial(replies, partial(_for_part, rest, each, size))
 
 
 def hexpire(unit: bytes, call: Call) -> Reply:
     """HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT key time [NX | XX | GT | LT] FIELDS numfields field..."""
     check_kind(call.record, typed.HASH)
-    places, condition, when = parse_hexpire(call.arguments, unit, call.now_ms)
+    positions, condition, when = parse_hexpire(call.arguments, unit, call.now_ms)
     assert when is not None, "the time is no option"
-    return _for_each(call, places, partial(_expire, condition, when))
+    return _for_each(call, positions, partial(_expire, condition, when))
 
 
 def _expire(condition: bytes, when: int, call: Call, field: Record) -> Reply:
@@ -129,7 +129,7 @@ def _without_options(each: FieldHandler, call: Call) -> Reply:
 
 
 def _remaining(unit_ms: int, is_relative: bool, call: Call, field: Record) -> Reply:
-    """The time that a field has left. Unlike TTL, Redis rounds it up."""
+    """A field's TTL or expiry time. Redis rounds it up, unlike in the command TTL."""
     if (when := field.expires_at_ms) == -1:
         return _NO_EXPIRY if field.exists else _NO_FIELD
     return (when - (field.now_ms if is_relative else 0) + unit_ms - 1) // unit_ms
@@ -144,8 +144,8 @@ def _persist(call: Call, field: Record) -> Reply:
 def hgetex(call: Call) -> Reply:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
     check_kind(call.record, typed.HASH)
-    places, _, when = parse_options(call.arguments, call.now_ms, has_values=False)
-    return _for_each(call, places, partial(_get, when))
+    positions, _, when = parse_options(call.arguments, call.now_ms, has_values=False)
+    return _for_each(call, positions, partial(_get, when))
 
 
 def _get(when: int | None, call: Call, field: Record) -> Reply:
@@ -157,19 +157,19 @@ def _get(when: int | None, call: Call, field: Record) -> Reply:
 
 def hsetex(call: Call) -> Reply:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields {field value}..."""
-    places, condition, when = parse_options(call.arguments, call.now_ms, has_values=True)
-    _check_names(call, places)
-    for number in range(places.count):
-        check_value_bytes(call.server, len(call.arguments[places.at(number) + 1]))
+    positions, condition, when = parse_options(call.arguments, call.now_ms, has_values=True)
+    _check_names(call, positions)
+    for number in range(positions.count):
+        check_value_bytes(call.server, len(call.arguments[positions.at(number) + 1]))
     if not condition and when is not None:
         call.transaction.overwrite()
-    return _set_if(places, places if condition else None, condition == b"FXX", when, call)
+    return _set_if(positions, positions if condition else None, condition == b"FXX", when, call)
 
 
 def _set_if(
-    places: FieldPlaces, unchecked: FieldPlaces | None, must_exist: bool, when: int | None, call: Call
+    positions: FieldPlaces, unchecked: FieldPlaces | None, must_exist: bool, when: int | None, call: Call
 ) -> Reply:
-    """Check the condition for some fields. Once it holds for all of them, write some."""
+    """One part of HSETEX. It checks FNX or FXX for the ``unchecked`` fields first, and then writes."""
     check_kind(call.record, typed.HASH)
     if unchecked is not None:
         for field in _fields(call, unchecked)[0]:
@@ -177,17 +177,20 @@ def _set_if(
                 return 0
         unchecked = unchecked.after(_PART_FIELDS)
         if unchecked is not None:
-            return Partial(0, partial(_set_if, places, unchecked, must_exist, when))
+            return Partial(0, partial(_set_if, positions, unchecked, must_exist, when))
     has_passed = when is not None and 0 <= when <= call.now_ms
     if not has_passed:
         call.record.open(typed.HASH, default_expiry_ms(call))
-    for number, field in enumerate(_fields(call, places)[0]):
+    for number, field in enumerate(_fields(call, positions)[0]):
         put_field(
-            call, field, call.arguments[places.at(number) + 1], field.expires_at_ms if when is None else when
+            call,
+            field,
+            call.arguments[positions.at(number) + 1],
+            field.expires_at_ms if when is None else when,
         )
     if has_passed:
         call.record.forget_expiry()
-    rest = places.after(_PART_FIELDS)
+    rest = positions.after(_PART_FIELDS)
     return Partial(1, partial(_set_if, rest, unchecked, must_exist, when)) if rest else 1
 
 

@@ -1,6 +1,7 @@
-"""Hashes. Each field is a record of its own, so writes to different fields never conflict.
+"""Hash commands. Each field is a separate record, so writes to different fields never conflict.
 
-Of concurrent writes to one field, the newest wins.
+Concurrent writes to one field are resolved by last write wins. A command marked *advisory* checks a condition
+that two nodes may both find true, for example during a network partition.
 
 This module is compiled (``hashes.pxd``).
 """
@@ -106,7 +107,8 @@ def hstrlen(call: Call) -> Reply:
 def hdel(call: Call) -> Reply:
     """HDEL key field [field ...]: the number of fields that were there."""
     transaction = call.transaction
-    # The tombstones are not backdated, as on the fast path. But later commands may depend on the reply.
+    # As on the fast path, these tombstones get a fresh timestamp and are not backdated like an update's. The
+    # flag is restored afterwards, because later commands may depend on the reply.
     is_dependent, transaction.is_dependent = transaction.is_dependent, transaction.has_read
     removed = remove(call, typed.HASH)
     transaction.is_dependent = is_dependent
@@ -114,7 +116,7 @@ def hdel(call: Call) -> Reply:
 
 
 def remove(call: Call, kind: int) -> Reply:
-    """Remove the elements that a command names, and answer how many were there."""
+    """Remove the elements that a command names, and return how many existed."""
     check_kind(call.record, kind)
     removed = 0
     for element in call.elements:
@@ -146,10 +148,10 @@ def hincrby(call: Call) -> Reply:
     _open(call)
     field = call.elements[0]
     when = field.expires_at_ms
-    found = add_whole(field, amount, "ERR hash value is not an integer")
+    total = add_whole(field, amount, "ERR hash value is not an integer")
     if when != -1:
-        keep_expiry(field, b"%d" % found, when)
-    return found
+        keep_expiry(field, b"%d" % total, when)
+    return total
 
 
 def hincrbyfloat(call: Call) -> Reply:
@@ -160,16 +162,16 @@ def hincrbyfloat(call: Call) -> Reply:
     _open(call)
     field = call.elements[0]
     when = field.expires_at_ms
-    found = add_amount(field, units, "ERR hash value is not a float")
+    total = add_amount(field, units, "ERR hash value is not a float")
     if when != -1:
-        keep_expiry(field, found, when)
-    return found
+        keep_expiry(field, total, when)
+    return total
 
 
 def keep_expiry(field: Record, value: bytes, when: int) -> None:
     """Keep a field's expiry after an increment.
 
-    A fast clock may stamp the increment after ``when``, and the counter is then written as a string.
+    A fast clock may give the increment a timestamp after ``when``. The counter is then written as a string.
     """
     if field.expires_at_ms != when:
         field.put(value, when)
@@ -199,7 +201,7 @@ def hrandfield(call: Call) -> Reply:
 
 
 def hset_options(arguments: list[bytes]) -> RequestOptions:
-    """Refuse an HSET with a missing value, before the command is cut into parts."""
+    """Reject an HSET with a missing value, before the command is split into parts."""
     if len(arguments) % 2:
         raise wrong_arity_error(arguments[0].decode("latin-1").lower())
     return DEFAULT

@@ -29,8 +29,8 @@ def _payloads(record: Record) -> list[bytes]:
         raise CommandError("WRONGTYPE Key is not a valid HyperLogLog string value.")
     if len(siblings) == 1:
         return [siblings[0].payload]
-    # A sibling that is no HyperLogLog is older than the first sibling, so it stays hidden.
-    return [one.payload for one in siblings if hyperloglog.is_hyperloglog(one.payload)]
+    # The newest sibling is a HyperLogLog, so any other kind of sibling is older, and stays hidden.
+    return [sibling.payload for sibling in siblings if hyperloglog.is_hyperloglog(sibling.payload)]
 
 
 def _union(payloads: list[bytes], elements: Sequence[bytes] = ()) -> tuple[bytes, bool]:
@@ -41,7 +41,7 @@ def _union(payloads: list[bytes], elements: Sequence[bytes] = ()) -> tuple[bytes
 
 
 def merged_payload(record: Record) -> bytes:
-    """The value of a string. Siblings of a HyperLogLog become their union."""
+    """The value of a string key. The siblings of a HyperLogLog are merged into their union."""
     if hyperloglog.is_hyperloglog(record.payload) and len(record.siblings()) > 1:
         with suppress(CommandError):
             return _union(_payloads(record))[0]

@@ -1,13 +1,14 @@
-"""Positions of the elements of a list. A position is the name of the element's record, and never changes.
+"""Position identifiers of list elements, as in a sequence CRDT.
 
-A list is in the order of its positions as bytes. A position is one or more *steps* of 13 bytes:
+A position is the name of the element's record, and never changes. A list is ordered by its positions,
+compared as bytes. A position consists of one or more *steps* of 13 bytes:
 
-    side (1)    1 counts to the left, 2 to the right
-    time (8)    the stamp of the write; its complement on the left side
-    mark (4)    tells apart the writes of two nodes with one stamp
+    side (1)    1 grows to the left, 2 to the right
+    time (8)    the timestamp of the write; its complement on the left side
+    mark (4)    a tiebreaker for writes of two nodes with the same timestamp
 
-A push makes one step. So the pushes of two sides of a split are all there afterwards, in the order of their
-times. An insertion adds a step to the position of its left neighbour.
+A push creates a position of one step. After a network partition, the pushes from both sides therefore all
+survive, ordered by their timestamps. An insertion appends a step to the position of its left neighbour.
 
 This module is compiled (``list_positions.pxd``).
 """
@@ -33,18 +34,18 @@ def between(low: bytes, high: bytes, actor: int, stamp: int) -> bytes:
     """A new position between two neighbours. ``b""`` stands for an end of the list.
 
     Args:
-        actor, stamp: Name the write, and no other write uses them.
+        actor, stamp: The dot of the write, which no other write uses.
     """
-    mark = _pack_mark(mark_of(actor, stamp))
+    tiebreak = _pack_mark(mark_of(actor, stamp))
     if not high:
-        return _right_of(low, stamp) + mark
+        return _right_of(low, stamp) + tiebreak
     shared = 0
     while shared < len(low) and low[shared : shared + STEP_BYTES] == high[shared : shared + STEP_BYTES]:
         shared += STEP_BYTES
     if shared == len(low):
-        return low + _left_of(high[shared:], stamp) + mark
+        return low + _left_of(high[shared:], stamp) + tiebreak
     shared += STEP_BYTES
-    return low[:shared] + _right_of(low[shared:], stamp) + mark
+    return low[:shared] + _right_of(low[shared:], stamp) + tiebreak
 
 
 def pushed(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[bytes]:
@@ -64,12 +65,12 @@ def pushed(end: bytes, count: int, actor: int, stamp: int, left: bool) -> list[b
 
 
 def mark_of(actor: int, stamp: int) -> int:
-    """A number of 32 bits that differs for different writes, nearly always."""
+    """The 32-bit tiebreaker of a write. It almost always differs between writes."""
     return (actor ^ stamp) % _PRIME
 
 
 def is_position(name: bytes) -> bool:
-    """True if an imported name is a valid position. Its stamps must leave room for later pushes."""
+    """True if an imported name is a valid position. Its timestamps must leave space for later pushes."""
     steps = [name[at : at + STEP_BYTES] for at in range(0, len(name), STEP_BYTES)]
     return bool(steps) and all(
         len(step) == STEP_BYTES and step[0] in (_LEFT, _RIGHT) and _stamp_of(step) < 1 << 63 for step in steps
@@ -84,7 +85,7 @@ def _stamp_of(step: bytes) -> int:
 
 
 def _right_of(step: bytes, stamp: int) -> bytes:
-    """Side and time of a step to the right of another one, whose writer's clock may have been ahead."""
+    """The side and time of a step to the right of ``step``, whose writer's clock may have been ahead."""
     if step and step[0] == _RIGHT:
         stamp = max(stamp, _stamp_of(step) + 1)
     return _pack_start(_RIGHT, stamp)

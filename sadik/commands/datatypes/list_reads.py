@@ -58,17 +58,17 @@ def indexes(call: Call) -> Reply:
             raise CommandError(SYNTAX_ERROR)
         given[word] = _rank(operand) if word == b"RANK" else _not_negative(word, operand)
     collection = call.members(typed.LIST)
-    found: list[int] = []
+    matches: list[int] = []
     if collection is not None:
         rank, size = given.get(b"RANK", 1), len(collection)
         passed, count = abs(rank) - 1, given.get(b"COUNT", 1) or size
         ranks = collection.ranks_of(
             call.arguments[2], min(passed + count, size), given.get(b"MAXLEN") or size, rank < 0
         )
-        found = ranks[passed:]
+        matches = ranks[passed:]
     if b"COUNT" in given:
-        return found
-    return found[0] if found else None
+        return matches
+    return matches[0] if matches else None
 
 
 def _rank(operand: bytes) -> int:

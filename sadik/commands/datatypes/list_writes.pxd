@@ -6,15 +6,15 @@ from sadik.commands.datatypes.ordered cimport OrderedCollection, part_of
 from sadik.node.data.records cimport Record
 
 
-@cython.locals(found=OrderedCollection, words=list, values=list, count=Py_ssize_t)
+@cython.locals(target=OrderedCollection, words=list, values=list, count=Py_ssize_t)
 cpdef push(bint left, bint creates, Call call)
-@cython.locals(found=OrderedCollection, options=list, reply=list)
+@cython.locals(target=OrderedCollection, options=list, reply=list)
 cpdef pop(bint left, Call call)
-@cython.locals(found=OrderedCollection)
+@cython.locals(target=OrderedCollection)
 cpdef insert(Call call)
-@cython.locals(found=OrderedCollection)
+@cython.locals(target=OrderedCollection)
 cpdef replace(Call call)
-@cython.locals(found=OrderedCollection)
+@cython.locals(target=OrderedCollection)
 cpdef remove(Call call)
 @cython.locals(source=Record, destination=Record)
 cpdef move_between(Call call, bint from_left, bint to_left)

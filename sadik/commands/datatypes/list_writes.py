@@ -1,7 +1,7 @@
 """Commands that change lists. Each element is a record, named by its position (``list_positions.py``).
 
-A handler sees the list as R replicas know it, with the changes of the commands before it. It changes one part
-of the elements at most, and leaves the rest to a further command (``Partial``).
+A handler sees the list as R replicas know it, including the changes of earlier commands in its transaction.
+It changes at most one commit's worth of elements, and returns a ``Partial`` for the rest.
 
 This module is compiled (``list_writes.pxd``).
 """
@@ -39,7 +39,7 @@ from sadik.kernels import typed
 
 
 def part_reply(values: Sequence[bytes], count: int) -> Reply:
-    """The reply of SADIK.POP. A null behind the values says that the other pops find no element."""
+    """The reply of SADIK.POP. A null after the values means that further pops would find no element."""
     is_full = len(values) >= min(count, PART_ELEMENTS) or sum(map(len, values)) >= PART_BYTES
     return values if is_full else [*values, None]
 
@@ -61,12 +61,12 @@ def push(left: bool, creates: bool, call: Call) -> Reply:
     values = words[2:]
     for value in values:
         check_value_bytes(call.server, len(value))
-    found = OrderedCollection(call, call.record)
-    if not (creates or found.length):
+    target = OrderedCollection(call, call.record)
+    if not (creates or target.length):
         return 0
     count = part_of(values)
-    found.push(values if count == len(values) else values[:count], left)
-    reply = found.length + count
+    target.push(values if count == len(values) else values[:count], left)
+    reply = target.length + count
     return reply if count == len(values) else Partial(reply, words[:2] + values[count:])
 
 
@@ -79,13 +79,13 @@ def pop(left: bool, call: Call) -> Reply:
     count = parse_integer(options[0], refusal) if options else 1
     if count < 0:
         raise CommandError(refusal)
-    found = OrderedCollection(call, call.record)
-    if not found.length:
+    target = OrderedCollection(call, call.record)
+    if not target.length:
         return NO_ARRAY if options else None
-    reply = found.pop(count, left)
+    reply = target.pop(count, left)
     if not options:
         return reply[0]
-    if len(reply) in (count, found.length):
+    if len(reply) in (count, target.length):
         return reply
     return Partial(reply, [name, key, b"%d" % (count - len(reply))])
 
@@ -110,7 +110,7 @@ def move_between(call: Call, from_left: bool, to_left: bool) -> bytes | None:
         return None
     call.let_waiters_go_first(source)
     OrderedCollection(call, destination).push([taken[0][1]], to_left)
-    # The source is seen anew, because it may be the destination.
+    # Reopen the source, because it may also be the destination.
     OrderedCollection(call, source).remove(taken)
     return taken[0][1]
 
@@ -138,28 +138,28 @@ def insert(call: Call) -> Reply:
     if option_word(where) not in (b"BEFORE", b"AFTER"):
         raise CommandError(SYNTAX_ERROR)
     check_value_bytes(call.server, len(value))
-    found = OrderedCollection(call, call.record)
-    if found.members is None:
+    target = OrderedCollection(call, call.record)
+    if target.members is None:
         return 0
-    ranks = found.members.ranks_of(pivot, 1, found.length)
+    ranks = target.members.ranks_of(pivot, 1, target.length)
     if not ranks:
         return -1
-    found.insert(ranks[0] + (option_word(where) == b"AFTER"), value)
-    return found.length + 1
+    target.insert(ranks[0] + (option_word(where) == b"AFTER"), value)
+    return target.length + 1
 
 
 def replace(call: Call) -> Reply:
     """LSET key index element."""
     _, _, index, value = call.arguments
     check_value_bytes(call.server, len(value))
-    found = OrderedCollection(call, call.record)
-    if not found.length:
+    target = OrderedCollection(call, call.record)
+    if not target.length:
         raise CommandError("ERR no such key")
     rank = parse_integer(index)
-    if not -found.length <= rank < found.length:
+    if not -target.length <= rank < target.length:
         raise CommandError("ERR index out of range")
-    ((position, _),) = found.entries(rank % found.length, rank % found.length + 1)
-    found.write([(position, value)])
+    ((position, _),) = target.entries(rank % target.length, rank % target.length + 1)
+    target.write([(position, value)])
     return OK
 
 
@@ -179,21 +179,21 @@ def place(call: Call, kind: int = typed.LIST, is_valid: Callable[[bytes, bytes],
     if not all(map(is_valid, positions, values)):
         raise CommandError("ERR a position or a value is none that an export has")
     check_value_bytes(call.server, max(map(len, values)))
-    found, count = OrderedCollection(call, call.record, kind), part_of(values)
-    found.open()
-    found.write(list(zip(positions[:count], values, strict=False)))
+    target, count = OrderedCollection(call, call.record, kind), part_of(values)
+    target.open()
+    target.write(list(zip(positions[:count], values, strict=False)))
     return OK if count == len(values) else Partial(OK, [name, key, *pairs[2 * count :]])
 
 
 def remove(call: Call) -> Reply:
     """LREM key count element: how many were removed. A negative count searches from the right."""
     name, key, number, value = call.arguments
-    count, found = parse_integer(number), OrderedCollection(call, call.record)
-    if found.members is None:
+    count, target = parse_integer(number), OrderedCollection(call, call.record)
+    if target.members is None:
         return 0
     most = min(abs(count) or PART_ELEMENTS, PART_ELEMENTS)
-    ranks = found.members.ranks_of(value, most, found.length, count < 0)
-    found.remove([found.entries(rank, rank + 1)[0] for rank in ranks])
+    ranks = target.members.ranks_of(value, most, target.length, count < 0)
+    target.remove([target.entries(rank, rank + 1)[0] for rank in ranks])
     reply = len(ranks)
     if len(ranks) < PART_ELEMENTS or len(ranks) == abs(count):
         return reply
@@ -208,28 +208,28 @@ def trim(call: Call) -> Reply:
 
 def _trim(low: bytes, high: bytes, stage: RemovalProgress | None, call: Call) -> Reply:
     """Remove one part of an LTRIM. ``stage`` is None until a range removal has begun."""
-    span, found = ByRank(low, high), OrderedCollection(call, call.record)
-    if found.members is None:
+    span, target = ByRank(low, high), OrderedCollection(call, call.record)
+    if target.members is None:
         return OK
-    first, stop = span.ranks(found.members)
+    first, stop = span.ranks(target.members)
     if first == stop:
-        # DEL would also end pushes that this node has not seen.
+        # Remove the elements as a range, because DEL would also remove pushes that this node has not seen.
         low, high, first, stop = b"1", b"0", 0, 0
     swept = None
-    if first + found.length - stop > MANY:
+    if first + target.length - stop > MANY:
         swept, stage = sweep(
-            call, found.members, [(0, first), (stop, found.length)], stage or RemovalProgress.NEW, MANY
+            call, target.members, [(0, first), (stop, target.length)], stage or RemovalProgress.NEW, MANY
         )
     if swept is None:
         head = min(first, PART_ELEMENTS)
-        tail = min(found.length - stop, PART_ELEMENTS - head)
-        found.remove(found.entries(0, head) + found.entries(found.length - tail, found.length))
+        tail = min(target.length - stop, PART_ELEMENTS - head)
+        target.remove(target.entries(0, head) + target.entries(target.length - tail, target.length))
     else:
         head, tail = swept
-    if head + tail == first + found.length - stop:
+    if head + tail == first + target.length - stop:
         return OK
     if first < stop:
-        # The range is counted from the ends that have moved.
+        # The indexes are relative to the ends of the list, which have just moved.
         low, high = (b"%d" % _shifted_index(int(end), head, tail) for end in (low, high))
     return Partial(
         OK, [*call.arguments[:2], low, high] if stage is None else partial(_trim, low, high, stage)

@@ -15,14 +15,14 @@ cdef class OrderedCollection:
 
     cpdef list entries(self, Py_ssize_t first, Py_ssize_t stop)
     cpdef bytes end(self, bint left)
-    @cython.locals(found=list)
+    @cython.locals(outermost=list)
     cpdef list at_end(self, count, bint left)
     @cython.locals(entries=list)
     cpdef list pop(self, count, bint left)
     @cython.locals(positions=list, at=Py_ssize_t)
     cpdef push(self, list values, bint left)
     cpdef add(self, bytes position, bytes value)
-    @cython.locals(call=Call, owner=Record)
+    @cython.locals(call=Call, key_record=Record)
     cpdef open(self)
     cpdef remove(self, entries, bint keeps_key=*)
 

@@ -1,4 +1,4 @@
-"""A list or a stream as a handler sees it. Each element is a record whose name gives its place.
+"""A handler's view of a list or a stream. Each element is a record whose name determines its order.
 
 This module is compiled (``ordered.pxd``).
 """
@@ -25,9 +25,9 @@ _LIST: Final = typed.LIST
 class OrderedCollection:
     """The list, or stream, of a key. Raises ``WrongType`` if the key holds something else."""
 
-    def __init__(self, call: Call, owner: Record, kind: int = _LIST) -> None:
+    def __init__(self, call: Call, key_record: Record, kind: int = _LIST) -> None:
         self._call = call
-        self._owner = owner
+        self._owner = key_record
         self._kind = kind
         self.members = self._call.transaction.members(self._owner, self._kind)
         self.length = 0 if self.members is None else len(self.members)
@@ -42,12 +42,12 @@ class OrderedCollection:
         return self.members.name_at(0 if left else self.length - 1)
 
     def at_end(self, count: int, left: bool) -> list[Entry]:
-        """Up to ``count`` elements from one end, the outermost first. One commit's size limits them."""
+        """Up to ``count`` elements from one end, outermost first, and no more than fit into one commit."""
         count = min(count, PART_ELEMENTS, self.length)
-        found = self.entries(0, count) if left else self.entries(self.length - count, self.length)
+        outermost = self.entries(0, count) if left else self.entries(self.length - count, self.length)
         if not left:
-            found.reverse()
-        return found if count <= 1 else found[: part_of([entry[1] for entry in found])]
+            outermost.reverse()
+        return outermost if count <= 1 else outermost[: part_of([entry[1] for entry in outermost])]
 
     def pop(self, count: int, left: bool) -> list[bytes]:
         """Remove the elements of ``at_end``, and return their values."""
@@ -81,16 +81,16 @@ class OrderedCollection:
 
     def open(self) -> None:
         """Make the key a collection, unless it is one."""
-        call, owner = self._call, self._owner
+        call, key_record = self._call, self._owner
         if self.members is None:
-            owner.open(self._kind, default_expiry_ms(call))
+            key_record.open(self._kind, default_expiry_ms(call))
 
     def write(self, entries: Sequence[Entry]) -> None:
         for position, value in entries:
             self._call.transaction.element(self._owner, self._kind, position).put(value)
 
     def remove(self, entries: Sequence[Entry], keeps_key: bool = False) -> None:
-        """Remove elements. The expiry goes with the last one, unless the key stays."""
+        """Remove elements. Removing the last one also clears the key's expiry, unless ``keeps_key``."""
         for entry in entries:
             self._call.transaction.element(self._owner, self._kind, entry[0]).delete()
         if entries and len(entries) == self.length and not keeps_key and self._owner.expires_at_ms != -1:

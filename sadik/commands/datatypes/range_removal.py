@@ -1,10 +1,13 @@
-"""Removes a large range of a collection by one write, which raises the floor in the record of its key.
+"""Removes a large range of a collection with a single write, much like a range tombstone.
 
-A floor ends all older elements. So the elements that stay must be newer. If they are few, a *renewal* first
-writes them again. The renewal is a part of its own, so W replicas have it before any replica has the floor.
+LTRIM, XTRIM and ZREMRANGEBY* call ``sweep``. It raises the *clear timestamp* in the key's head record, which
+deletes all elements whose timestamps are not above it. The surviving elements must therefore be newer. If
+they are few, a *renewal* first rewrites them with new timestamps. The renewal is a separate commit, so W
+replicas have it before any replica has the new clear timestamp.
 
-A floor also ends older elements that this node has never seen, such as those from the other side of a
-split. So a floor waits for a proof: all nodes are up, none has a hint, and all replicas are compared.
+A clear timestamp would also delete older elements that this node has never seen, such as those from the other
+side of a network partition. So it needs a *proof* that there are none: all nodes are up, none has a hint, and
+all replicas of the collection have been compared. Without one, the caller removes the elements one by one.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from sadik.node.quorums.options import RequestOptions
 MANY: Final = 4 * PART_ELEMENTS
 """A smaller range is removed element by element, because it is not worth a proof or a renewal."""
 _STAMP_MAX: Final = (1 << 64) - 1
-"""The greatest possible stamp."""
+"""The greatest possible timestamp."""
 _ASK_MS: Final = 1000
 _LENGTHS: Final = {typed.SORTED: b"ZCARD", typed.LIST: b"LLEN", typed.STREAM: b"XLEN"}
 """For each kind, a command that compares the whole collection."""
@@ -39,7 +42,7 @@ Ranks = tuple[int, int]
 
 
 class RemovalProgress(Enum):
-    """The stage of one command's range removal."""
+    """The state of one command's range removal: started, survivors rewritten, or given up."""
 
     NEW = auto()
     RENEWED = auto()
@@ -49,13 +52,13 @@ class RemovalProgress(Enum):
 def sweep(
     call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks], stage: RemovalProgress, least: int
 ) -> tuple[list[int] | None, RemovalProgress]:
-    """Take one step towards the removal of some ascending ranges of the command's key.
+    """Take one step towards removing ``spans``, ascending ranges of ranks under the command's key.
 
     Args:
-        least: A floor must remove more elements than this.
+        least: A clear timestamp is used only if it removes more elements than this.
     Returns:
-        How many elements of each range have gone, or None if the caller must remove a part one by one; and
-        the stage for the next part.
+        The number of elements removed from each range, or None if the caller must remove one part element by
+        element; and the state for the next part.
     """
     total = sum(stop - first for first, stop in spans)
     if stage is RemovalProgress.OVER or total <= least:
@@ -64,15 +67,15 @@ def sweep(
     if not latest:
         return None, RemovalProgress.OVER
     for at, (first, stop) in enumerate(spans):
-        floor, count = collection.clearance(first, stop, latest) if stop - first > least else (0, 0)
+        clear_timestamp, count = collection.clearance(first, stop, latest) if stop - first > least else (0, 0)
         if count > least:
-            call.record.end_elements(floor)
+            call.record.end_elements(clear_timestamp)
             if count == len(collection) and call.record.expires_at_ms != -1:
                 call.record.expire(-1)
             counts[at] = count
             return counts, stage
     if collection.kind == typed.STREAM and len(collection) - total > PART_ELEMENTS:
-        # The entries that stay are newer, but the state records before the range may be old.
+        # The surviving entries are newer, but the stream's state records before the range may be old.
         spans, total = [(spans[0][0], len(collection))], len(collection) - spans[0][0]
     may_renew = stage is RemovalProgress.NEW and total > MANY and 0 < len(collection) - total <= PART_ELEMENTS
     if may_renew and _is_only_writer(call, collection) and _renew(call, collection, spans):
@@ -91,26 +94,26 @@ def _is_only_writer(call: Call, collection: kernel.CollectionIndex) -> bool:
 
 
 def _renew(call: Call, collection: kernel.CollectionIndex, spans: Sequence[Ranks]) -> bool:
-    """Write the elements outside of some ranges again; False if they are too large for one part."""
-    edges, size, items = [0, *(rank for span in spans for rank in span), len(collection)], 0, []
+    """Rewrite the elements outside of ``spans``. Returns False if they are too large for one commit."""
+    edges, size, survivors = [0, *(rank for span in spans for rank in span), len(collection)], 0, []
     for first, stop in zip(edges[::2], edges[1::2], strict=True):
         for name in map(collection.name_at, range(first, stop)):
             payload = stored_payload(collection, name) or b""
-            items.append((name, payload))
+            survivors.append((name, payload))
             if (size := size + len(name) + len(payload)) > PART_BYTES:
                 return False
-    for name, payload in items:
+    for name, payload in survivors:
         call.transaction.element(call.record, collection.kind, name).put(payload)
     return True
 
 
 def _highest_floor(call: Call, collection: kernel.CollectionIndex) -> int:
-    """The highest stamp that a floor may have; 0 if there may be no floor."""
+    """The highest clear timestamp that is safe to write; 0 if none is."""
     if call.record.is_foreign or not collection.is_whole:
         return 0
     if not call.transaction.asks:
         return _STAMP_MAX
-    # Other nodes may be writing elements that nobody has seen yet.
+    # Writes of other nodes that are newer than this may still be in flight.
     latest = stamp_at(call.now_ms - call.server.underway_ms)
     view = call.server.node.batches.view
     if call.is_nested or not (all(view.up) and view.layout.is_settled):
@@ -120,10 +123,13 @@ def _highest_floor(call: Call, collection: kernel.CollectionIndex) -> int:
 
 
 async def _prove(call: Call, kind: int, view: View, latest: int) -> tuple[View | None, int]:
-    """Fetch all elements up to a stamp. Returns the view (None if the proof has failed) and the stamp."""
-    # Hints come first, because a hint goes only once its replica has the write.
+    """Make sure that this node has all elements with timestamps up to ``latest``.
+
+    Returns the cluster view in which that holds (None if the proof has failed), and ``latest``.
+    """
+    # Check hints before replicas, because a hint is deleted only once its replica has the write.
     is_proven = await _are_hints_delivered(call, view) and await _are_replicas_compared(call, kind)
-    # The deadline starts anew, because the command must go on even if the proof has used up the time.
+    # Reset the deadline, because the command must continue even if the proof has used up its time.
     call.pipeline.deadline_ns = 0
     return view if is_proven else None, latest
 

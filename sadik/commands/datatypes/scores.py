@@ -93,8 +93,8 @@ def increased(score: float | None, amount: float) -> float:
 def increase(member: Record, amount: float) -> float:
     """Add to a score, and return the new one.
 
-    Concurrent increments at several nodes add up. Only a change that counters cannot hold, such as 1e300 or
-    infinity, is written as a new score.
+    The increment is stored like that of a CRDT counter, so concurrent increments on several nodes add up.
+    Only a change that a counter cannot represent, such as 1e300 or infinity, is written as a new score.
     """
     before = score_of(member) or 0.0
     after = increased(before, amount)

@@ -1,4 +1,4 @@
-"""Sets: each member is a record of its own. An add survives a remove that has not seen it.
+"""Set commands. Each member is a separate record, and an add wins over a concurrent remove (OR-Set).
 
 This module is compiled (``sets.pxd``).
 """
@@ -106,7 +106,7 @@ def srandmember(call: Call) -> Reply:
 
 
 def spop(call: Call) -> Reply:
-    """SPOP key [count]: removes random members. Two commands get the same member only in a split."""
+    """SPOP key [count]: removes random members. Two pops share a member only in a network partition."""
     name, key, *options = call.arguments
     if len(options) > 1:
         raise CommandError(SYNTAX_ERROR)
@@ -147,7 +147,7 @@ def smove(call: Call) -> Reply:
 
 
 async def smove_in_two_writes(call: Call) -> Reply:
-    """SMOVE between keys of different nodes: adds the member first, and removes it from the source then.
+    """SMOVE between keys on different nodes: adds to the destination, then removes from the source.
 
     A failure in between leaves the member in both sets. If several commands move one member at the same time,
     only one of them succeeds.
@@ -177,7 +177,7 @@ Combine = Callable[[Sets], Steps[list[bytes]]]
 
 
 def _filter(names: list[bytes], others: Sets, is_in: bool) -> list[bytes]:
-    """The names that are in all of some sets, or in none."""
+    """The names that are in all of ``others`` if ``is_in``, and otherwise those that are in none."""
     for other in others:
         if other is not None:
             # A lookup in a collection hashes the name with BLAKE3, which costs more than copying a few names.
@@ -191,33 +191,33 @@ def _filter_in_steps(collection: kernel.CollectionIndex, others: Sets, is_in: bo
     if len(collection) <= STEP:
         return _filter(collection.names(), others, is_in)
     names = yield from names_of(collection)
-    found: list[bytes] = []
+    matches: list[bytes] = []
     for first in range(0, len(names), STEP):
         yield
-        found += _filter(names[first : first + STEP], others, is_in)
-    return found
+        matches += _filter(names[first : first + STEP], others, is_in)
+    return matches
 
 
 def _intersection(sets: Sets) -> Steps[list[bytes]]:
-    there = [one for one in sets if one is not None]
-    if len(there) < len(sets):
+    existing = [collection for collection in sets if collection is not None]
+    if len(existing) < len(sets):
         return []
-    there.sort(key=len)
-    found: list[bytes] = yield from _filter_in_steps(there[0], there[1:], True)
-    return found if all(there) else []
+    existing.sort(key=len)
+    common: list[bytes] = yield from _filter_in_steps(existing[0], existing[1:], True)
+    return common if all(existing) else []
 
 
 def _union(sets: Sets) -> Steps[list[bytes]]:
     found: dict[bytes, None] = {}
-    looked = 0
-    for one in sets:
-        if one is None:
+    scanned = 0
+    for collection in sets:
+        if collection is None:
             continue
-        if looked > STEP:
-            looked = 0
+        if scanned > STEP:
+            scanned = 0
             yield
-        looked += len(one)
-        for name in one.names() if len(one) <= STEP else (yield from names_of(one)):
+        scanned += len(collection)
+        for name in collection.names() if len(collection) <= STEP else (yield from names_of(collection)):
             found[name] = None
     return list(found)
 
@@ -264,8 +264,8 @@ def sintercard(call: Call) -> Reply:
 
 
 def _count(steps: Steps[list[bytes]], limit: int) -> Steps[Handler]:
-    found = len((yield from steps))
-    return reply_handler(min(found, limit) if limit else found)
+    size = len((yield from steps))
+    return reply_handler(min(size, limit) if limit else size)
 
 
 _READ: Final = ("readonly", "fast")

@@ -1,7 +1,7 @@
 """Commands on the order of a sorted set: by rank, by score, or by name where all scores are equal.
 
-Each range becomes a range of ranks (``ElementRange``). ``Collection`` finds the ranks, and encodes their
-members.
+Every range is converted into a range of ranks (``ElementRange``). The ``CollectionIndex`` kernel finds the
+ranks, and encodes their members.
 
 This module is compiled (``sorted_set_ranges.pxd``).
 """
@@ -131,14 +131,14 @@ class RangeQuery:
 
 
 def parse_range(arguments: list[bytes], by: Parse | None, reverse: bool | None, stores: bool) -> RangeQuery:
-    """Parse the two ends of a range, and the options behind them.
+    """Parse the two ends of a range, and the options that follow them.
 
     Args:
         by, reverse: They follow from the command's name. If they are None, options may set them.
         stores: The command stores its result, so WITHSCORES is refused.
     """
     is_backward, offset, count, scores = bool(reverse), 0, -1, False
-    found = by
+    range_type = by
     at = 2
     while at < len(arguments):
         word, at = option_word(arguments[at]), at + 1
@@ -148,60 +148,60 @@ def parse_range(arguments: list[bytes], by: Parse | None, reverse: bool | None, 
             offset, count, at = parse_integer(arguments[at]), parse_integer(arguments[at + 1]), at + 2
         elif word == b"REV" and reverse is None and not is_backward:
             is_backward = True
-        elif word in (b"BYSCORE", b"BYLEX") and found is None:
-            found = ByScore if word == b"BYSCORE" else ByName
+        elif word in (b"BYSCORE", b"BYLEX") and range_type is None:
+            range_type = ByScore if word == b"BYSCORE" else ByName
         else:
             raise CommandError(SYNTAX_ERROR)
-    if found is None or found is ByRank:
+    if range_type is None or range_type is ByRank:
         if count != -1:
             raise CommandError(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
             )
         span: ElementRange = ByRank(arguments[0], arguments[1], is_backward)
     else:
-        if scores and found is ByName:
+        if scores and range_type is ByName:
             raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
         low, high = arguments[is_backward], arguments[not is_backward]
-        span = ByName(low, high, is_backward) if found is ByName else ByScore(low, high)
+        span = ByName(low, high, is_backward) if range_type is ByName else ByScore(low, high)
     return RangeQuery(span, is_backward, offset, count, scores)
 
 
 def zrange(by: Parse | None, reverse: bool | None, call: Call) -> Reply:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and its old names."""
-    wanted = parse_range(call.arguments[2:], by, reverse, False)
+    query = parse_range(call.arguments[2:], by, reverse, False)
     collection = call.members(typed.SORTED)
     if collection is None:
         return []
-    first, stop = wanted.ranks(collection)
-    return Encoded(collection.encode_range(first, stop, wanted.reverse, wanted.scores, call.session.protocol))
+    first, stop = query.ranks(collection)
+    return Encoded(collection.encode_range(first, stop, query.reverse, query.scores, call.session.protocol))
 
 
 def zrangestore(call: Call) -> Reply:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
-    wanted, key = parse_range(call.arguments[3:], None, None, True), call.arguments[1]
+    query, key = parse_range(call.arguments[3:], None, None, True), call.arguments[1]
     collection = call.transaction.members(call.others[0], typed.SORTED)
 
     def steps() -> Steps[Handler]:
-        found = [] if collection is None else (yield from _ranked(collection, *wanted.ranks(collection)))
-        return Replacement(key, typed.SORTED, ((name, pack(score)) for name, score in found))
+        members = [] if collection is None else (yield from _ranked(collection, *query.ranks(collection)))
+        return Replacement(key, typed.SORTED, ((name, pack(score)) for name, score in members))
 
     return Computation(steps())(call)
 
 
 def _ranked(collection: kernel.CollectionIndex, first: int, stop: int) -> Steps[list[tuple[bytes, float]]]:
     """The names and scores of some ranks."""
-    found: list[tuple[bytes, float]] = []
+    members: list[tuple[bytes, float]] = []
     while first < stop and (part := collection.range(first, min(stop, first + STEP))):
-        found += part
+        members += part
         if len(part) < STEP:
             break
         yield
-        # Ranks move while others add and remove.
+        # Concurrent writes shift the ranks, so resume after the last member that still exists.
         last = next(
             (rank for name, _ in reversed(part) if (rank := collection.rank(name)) is not None), first - 1
         )
         first, stop = last + 1, stop + last + 1 - first - len(part)
-    return found
+    return members
 
 
 def zcard(call: Call) -> Reply:
@@ -230,8 +230,8 @@ def zrank(reverse: bool, call: Call) -> Reply:
     rank = None if collection is None else collection.rank(name)
     if collection is None or rank is None:
         return NO_ARRAY if options else None
-    place = len(collection) - 1 - rank if reverse else rank
-    return [place, collection.score(name) or 0.0] if options else place
+    position = len(collection) - 1 - rank if reverse else rank
+    return [position, collection.score(name) or 0.0] if options else position
 
 
 def zremrange(by: Parse, call: Call) -> Reply:
@@ -241,7 +241,7 @@ def zremrange(by: Parse, call: Call) -> Reply:
 
 def _remove_range(span: ElementRange, removed: int, stage: RemovalProgress | None, call: Call) -> Reply:
     """Remove one part of a range. Each part looks the range up again, because others change the set."""
-    collection, owner = call.members(typed.SORTED), call.record
+    collection, key_record = call.members(typed.SORTED), call.record
     if collection is None:
         return 0
     first, stop = span.ranks(collection)
@@ -254,12 +254,12 @@ def _remove_range(span: ElementRange, removed: int, stage: RemovalProgress | Non
         count = swept[0]
     else:
         names = [name for name, _ in collection.range(first, min(stop, first + PART_ELEMENTS))]
-        take(call, owner, names)
+        take(call, key_record, names)
         count = len(names)
     if count == stop - first:
         return count
     if isinstance(span, ByRank):
-        # The members behind the removed ones have moved up to their ranks.
+        # The members after the removed ones have moved down to their ranks.
         span = ByRank(b"%d" % first, b"%d" % (stop - count - 1))
     rest = partial(_remove_range, span, removed + count, stage)
     return Partial(count, rest, f"{removed + count} elements were removed")
@@ -281,18 +281,18 @@ def zpop(reverse: bool, call: Call) -> Reply:
 
 
 def pop_members(
-    call: Call, owner: Record, count: int, reverse: bool
+    call: Call, key_record: Record, count: int, reverse: bool
 ) -> tuple[list[tuple[bytes, float]], int]:
-    """Remove one part of some members at one end. Returns them with scores, and how many are left."""
-    collection = call.transaction.members(owner, typed.SORTED)
+    """Pop one commit's worth of ``count`` members. Returns them with scores, and the count left to pop."""
+    collection = call.transaction.members(key_record, typed.SORTED)
     if collection is None:
         return [], 0
-    call.let_waiters_go_first(owner)
+    call.let_waiters_go_first(key_record)
     count = min(count, len(collection))
     part = min(count, PART_ELEMENTS)
     first = len(collection) - part if reverse else 0
     taken = collection.range(first, first + part, reverse)
-    take(call, owner, [member[0] for member in taken])
+    take(call, key_record, [member[0] for member in taken])
     return taken, count - part
 
 

@@ -31,15 +31,15 @@ cdef class _UnionArguments:
 
 
 @cython.locals(total=double)
-cpdef double _sum(double one, double other) noexcept
+cpdef double _sum(double first, double second) noexcept
 cpdef _union(_UnionArguments request)
-cpdef _add_all(_UnionArguments request, list page, dict found)
+cpdef _add_all(_UnionArguments request, list page, dict result)
 cpdef _intersection(_UnionArguments request)
 @cython.locals(other=_WeightedSet, others=list)
-cpdef _add_common(_UnionArguments request, list page, dict found)
+cpdef _add_common(_UnionArguments request, list page, dict result)
 cpdef _difference(_UnionArguments request)
 @cython.locals(other=_WeightedSet, others=list)
-cpdef _add_own(_UnionArguments request, list page, dict found)
+cpdef _add_own(_UnionArguments request, list page, dict result)
 @cython.locals(owner=Record)
 cpdef _input_set(Call call, bytes key)
 cdef bytes _encoded(list ordered, protocol, bint with_scores)
@@ -47,5 +47,5 @@ cdef bytes _encoded(list ordered, protocol, bint with_scores)
 cpdef _combine_and_reply(combine, options, Call call)
 cpdef _combine_and_store(combine, options, Call call)
 cpdef zintercard(Call call)
-@cython.locals(arguments=list, keys=list, rest=list, found=list, weights=list)
+@cython.locals(arguments=list, keys=list, rest=list, collections=list, weights=list)
 cpdef _UnionArguments _parse_arguments(Call call, Py_ssize_t count_at, options)

@@ -32,8 +32,8 @@ from sadik.kernels import collection_index as kernel
 from sadik.kernels import resp, typed
 
 
-def _sum(one: float, other: float) -> float:
-    total = one + other
+def _sum(first: float, second: float) -> float:
+    total = first + second
     return 0.0 if math.isnan(total) else total
 
 
@@ -56,10 +56,10 @@ class _WeightedSet:
         if self.members is None:
             return None
         if self.members.kind == typed.SORTED:
-            found = self.members.score(name)
+            raw_score = self.members.score(name)
         else:
-            found = 1.0 if name in self.members else None
-        return None if found is None else self._weighted(found)
+            raw_score = 1.0 if name in self.members else None
+        return None if raw_score is None else self._weighted(raw_score)
 
     def page(self, cursor: int) -> tuple[int, list[tuple[bytes, float]]]:
         """The next cursor, and a page of members with their weighted scores."""
@@ -101,27 +101,27 @@ def _pages(
     sources: list[_WeightedSet],
     take: Callable[[_UnionArguments, Page, Scores], None],
 ) -> Steps[Scores]:
-    """Give each page of some sets to a function that adds to the result."""
-    found: Scores = {}
+    """Pass each page of ``sources`` to ``take``, which adds to the result. Yields between pages."""
+    result: Scores = {}
     for source in sources:
         cursor = 0
         while True:
             cursor, page = source.page(cursor)
-            take(request, page, found)
-            if not cursor or 0 < request.limit <= len(found):
+            take(request, page, result)
+            if not cursor or 0 < request.limit <= len(result):
                 break
             yield
-    return found
+    return result
 
 
 def _union(request: _UnionArguments) -> Steps[Scores]:
     return _pages(request, request.sources, _add_all)
 
 
-def _add_all(request: _UnionArguments, page: Page, found: Scores) -> None:
+def _add_all(request: _UnionArguments, page: Page, result: Scores) -> None:
     for name, score in page:
-        old = found.get(name)
-        found[name] = score if old is None else request.aggregate(old, score)
+        old = result.get(name)
+        result[name] = score if old is None else request.aggregate(old, score)
 
 
 def _intersection(request: _UnionArguments) -> Steps[Scores]:
@@ -129,17 +129,17 @@ def _intersection(request: _UnionArguments) -> Steps[Scores]:
     return _pages(request, request.sources[:1], _add_common)
 
 
-def _add_common(request: _UnionArguments, page: Page, found: Scores) -> None:
+def _add_common(request: _UnionArguments, page: Page, result: Scores) -> None:
     others = request.sources[1:]
     for name, score in page:
         for other in others:
-            theirs = other.score(name)
-            if theirs is None:
+            other_score = other.score(name)
+            if other_score is None:
                 break
-            score = request.aggregate(score, theirs)
+            score = request.aggregate(score, other_score)
         else:
-            found[name] = score
-            if len(found) == request.limit:
+            result[name] = score
+            if len(result) == request.limit:
                 return
 
 
@@ -147,14 +147,14 @@ def _difference(request: _UnionArguments) -> Steps[Scores]:
     return _pages(request, request.sources[:1], _add_own)
 
 
-def _add_own(request: _UnionArguments, page: Page, found: Scores) -> None:
+def _add_own(request: _UnionArguments, page: Page, result: Scores) -> None:
     others = request.sources[1:]
     for name, score in page:
         for other in others:
             if other.score(name) is not None:
                 break
         else:
-            found[name] = score
+            result[name] = score
 
 
 def _input_set(call: Call, key: bytes) -> kernel.CollectionIndex | None:
@@ -178,7 +178,7 @@ def _parse_arguments(call: Call, count_at: int, options: frozenset[bytes]) -> _U
         raise CommandError(SYNTAX_ERROR)
     keys, rest = arguments[count_at + 1 : count_at + 1 + count], arguments[count_at + 1 + count :]
     # A wrong type is reported before a wrong option.
-    found = [_input_set(call, key) for key in keys]
+    collections = [_input_set(call, key) for key in keys]
     weights, scores, limit = [1.0] * count, False, 0
     aggregate = _AGGREGATES[b"SUM"]
     while rest:
@@ -201,7 +201,7 @@ def _parse_arguments(call: Call, count_at: int, options: frozenset[bytes]) -> _U
             scores = True
         rest = rest[taken:]
     return _UnionArguments(
-        [_WeightedSet(found[at], weights[at]) for at in range(count)], aggregate, scores, limit
+        [_WeightedSet(collections[at], weights[at]) for at in range(count)], aggregate, scores, limit
     )
 
 
@@ -212,7 +212,7 @@ def _encoded(ordered: list[tuple[float, bytes]], protocol: int, with_scores: boo
 
 
 def _show(steps: Steps[Scores], protocol: int, with_scores: bool) -> Steps[Handler]:
-    """Make the reply of members in the order of their scores, then of their names."""
+    """Build the reply, with the members ordered by score and then by name."""
     scores = yield from steps
     if len(scores) <= STEP:
         ordered = sorted([(score, name) for name, score in scores.items()])

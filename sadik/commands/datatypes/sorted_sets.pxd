@@ -13,7 +13,9 @@ cdef Py_ssize_t _first_score(list arguments) except -1
 cpdef _option_count(list arguments)
 @cython.locals(first=Py_ssize_t)
 cpdef zadd_options(list arguments)
-@cython.locals(arguments=list, owner=Record, words=frozenset, scores=list, first=Py_ssize_t, at=Py_ssize_t)
+@cython.locals(
+    arguments=list, key_record=Record, words=frozenset, scores=list, first=Py_ssize_t, at=Py_ssize_t
+)
 cpdef zadd(Call call)
 @cython.locals(member=Record, at=Py_ssize_t, added=Py_ssize_t, changed=Py_ssize_t)
 cpdef put_scores(Call call, frozenset words, list scores)

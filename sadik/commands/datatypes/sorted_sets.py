@@ -1,7 +1,7 @@
-"""Sorted sets: each member is a record of its own, which holds its score.
+"""Sorted set commands. Each member is a separate record, which holds its score.
 
-Of two scores written at the same time the newer one wins, and increments add up. An add survives a remove
-that has not seen it.
+Concurrent writes of a score are resolved by last write wins, and concurrent increments add up. An add wins
+over a concurrent remove.
 
 This module is compiled (``sorted_sets.pxd``).
 """
@@ -29,7 +29,7 @@ _UNCUT_ARGUMENTS_MAX: Final = 1024
 
 
 def _first_score(arguments: list[bytes]) -> int:
-    """Position behind ZADD's options."""
+    """The position of the first argument after ZADD's options."""
     at = 2
     while at < len(arguments) and arguments[at] > b"A" and option_word(arguments[at]) in _ZADD_WORDS:
         at += 1
@@ -41,7 +41,7 @@ def _option_count(arguments: list[bytes]) -> int:
 
 
 def zadd_options(arguments: list[bytes]) -> RequestOptions:
-    """Refuse a ZADD with wrong arguments, before the command is cut into parts."""
+    """Reject an invalid ZADD before the command is split into parts."""
     first = _first_score(arguments)
     if first == len(arguments) or (len(arguments) - first) % 2:
         raise CommandError(SYNTAX_ERROR)
@@ -75,11 +75,11 @@ def zadd(call: Call) -> Reply:
     An unchanged score is written again, so that it survives a concurrent remove at another node. The
     conditions are advisory, like the conditions of SET.
     """
-    arguments, owner = call.arguments, call.record
+    arguments, key_record = call.arguments, call.record
     first = _first_score(arguments)
     words = frozenset(map(option_word, arguments[2:first])) if first > 2 else _NO_WORDS
     scores = [parse_score(arguments[at]) for at in range(first, len(arguments), 2)]
-    check_kind(owner, typed.SORTED)
+    check_kind(key_record, typed.SORTED)
     if words and b"INCR" in words:
         return _zadd_increment(call, words, scores[0])
     return put_scores(call, words, scores)

@@ -1,9 +1,9 @@
 """String commands: SET, GET and their variants.
 
-A SET without options replaces the stored value without reading it. Commands that depend on the old value (NX,
-XX, IFEQ, IFNE, GET, KEEPTTL, APPEND, SETRANGE, GETSET, GETDEL, GETEX) read the newest live value and write
-with the context of that read. Outside exact buckets, check-then-act forms are *advisory*: two sides of a
-split cluster may both find that a key is missing.
+A SET without options is a blind write: it replaces the stored value without reading it. Commands that depend
+on the old value (NX, XX, IFEQ, IFNE, GET, KEEPTTL, APPEND, SETRANGE, GETSET, GETDEL, GETEX) read the newest
+live value and write with the context of that read. In eventually consistent buckets, check-then-act commands
+are *advisory*: both sides of a network partition may find that a key is missing.
 
 This module is compiled (``strings.pxd``).
 """
@@ -68,7 +68,7 @@ def set_(call: Call) -> Reply:
 
 
 def _meets_condition(options: dict[bytes, bytes], record: Record) -> bool:
-    """Whether the key meets the condition of a SET. A missing key differs from each value."""
+    """Whether the key meets the condition of a SET. A missing key differs from every value."""
     for word in _COMPARISONS:
         if word in options:
             value = record.value
@@ -181,7 +181,7 @@ def mset(call: Call) -> Reply:
 
 
 def _set_pairs(first: int, call: Call) -> Reply:
-    """Write the pairs from one position on. The old values are loaded, so large ones end a part."""
+    """Write the pairs from argument ``first`` on. Old values are loaded, so large ones end a part early."""
     words, when, size = call.arguments, default_expiry_ms(call), 0
     for at in range(first, len(words), 2):
         if size > call.transaction.read_bytes_max:
@@ -239,7 +239,7 @@ def setrange(call: Call) -> Reply:
 
 
 def rewrite(call: Call, payload: bytes) -> Reply:
-    """Replace the payload, keep expiry and metadata, and answer the new length."""
+    """Replace the payload, keep the expiry and metadata, and return the new length."""
     check_string_bytes(call, len(payload))
     if len(payload) > REWRITE_BYTES:
         call.server.node.load.note_rewrite(call.session.bucket, call.record.key, len(payload))

@@ -1,11 +1,12 @@
 """LCS: the longest common subsequence of two strings.
 
-The usual table has the length of that subsequence for each pair of prefixes. Along a row the length grows by
-0 or 1, so a row fits into the bits of one integer, and one addition gives the next row. The shorter string
-has a row for each byte. A bit is 0 if the length grows at that byte of the longer string.
+This is the bit-parallel form of the usual dynamic programming table, which holds the LCS length for each pair
+of prefixes. Along a row the length grows by 0 or 1, so a row fits into the bits of one integer, and one
+addition gives the next row. There is one row for each byte of the shorter string. A bit is 0 if the length
+grows at that byte of the longer string.
 
-The rows are made in blocks, and other clients get a turn between them. Only the first row of each block is
-kept. The walk back through the table makes the other rows again.
+The rows are computed in blocks, and other clients get a turn between blocks. Only the first row of each block
+is kept. The backtrace recomputes the other rows.
 
 This module is compiled (``subsequences.pxd``).
 """
@@ -64,8 +65,8 @@ class LengthTable:
         return rows
 
     def stretches(self) -> Steps[list[CommonRun]]:
-        """The parts of the subsequence, the last one first. The table must be filled."""
-        found: list[CommonRun] = []
+        """Backtrace the runs of the subsequence, last one first. The table must be filled."""
+        runs: list[CommonRun] = []
         end = len(self._long)
         for block in reversed(range(len(self._first_rows))):
             rows = self._last_block if block == len(self._first_rows) - 1 else self._rows(block)
@@ -74,14 +75,14 @@ class LengthTable:
                 is_match, end = self._leave_row(self._short[at], rows[at - start], rows[at - start + 1], end)
                 if is_match:
                     first, second = (end, at) if self._is_swapped else (at, end)
-                    goes_on = found and found[-1][0] == first + 1 and found[-1][1] == second + 1
-                    found.append((first, second, found.pop()[2] + 1 if goes_on else 1))
+                    goes_on = runs and runs[-1][0] == first + 1 and runs[-1][1] == second + 1
+                    runs.append((first, second, runs.pop()[2] + 1 if goes_on else 1))
             if block:
                 yield
-        return found
+        return runs
 
     def _leave_row(self, byte: int, above: int, row: int, end: int) -> tuple[bool, int]:
-        """Walk back from column ``end`` into the row above. Returns if ``byte`` is taken, and the new column.
+        """Backtrace from column ``end`` into the row above. Returns (``byte`` matched, new column).
 
         Several subsequences may be longest. Redis takes equal bytes at once. Otherwise it drops the last byte
         of the second string, unless that would shorten the result.
@@ -132,13 +133,13 @@ def _compare(first: bytes, second: bytes, words: set[bytes], shortest: int) -> S
     length = yield from table.fill()
     if b"LEN" in words:
         return reply_handler(length)
-    found = yield from table.stretches()
+    runs = yield from table.stretches()
     if b"IDX" not in words:
-        return reply_handler(b"".join([first[at : at + count] for at, _, count in reversed(found)]))
+        return reply_handler(b"".join([first[at : at + count] for at, _, count in reversed(runs)]))
     matches: list[Reply] = []
-    for one, other, count in found:
+    for first_at, second_at, count in runs:
         if count >= shortest:
-            ends: list[Reply] = [[one, one + count - 1], [other, other + count - 1]]
+            ends: list[Reply] = [[first_at, first_at + count - 1], [second_at, second_at + count - 1]]
             matches.append([*ends, count] if b"WITHMATCHLEN" in words else ends)
     return reply_handler({"matches": matches, "len": length})
 

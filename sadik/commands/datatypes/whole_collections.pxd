@@ -21,7 +21,7 @@ cdef class Replacement:
     cdef list _part
     cdef bint _is_last
 
-    @cython.locals(transaction=Transaction, owner=Record, count=Py_ssize_t)
+    @cython.locals(transaction=Transaction, key_record=Record, count=Py_ssize_t)
     cdef _write_part(self, Call call)
     @cython.locals(size=Py_ssize_t)
     cdef list _first_part(self)
@@ -30,8 +30,8 @@ cdef class Replacement:
 
 
 cpdef bint fits_one_commit(bytes key, Py_ssize_t count, Py_ssize_t size) except -1
-cpdef take(Call call, Record owner, list names)
-@cython.locals(collection=kernel.CollectionIndex, found=list, with_values=bint)
+cpdef take(Call call, Record key_record, list names)
+@cython.locals(collection=kernel.CollectionIndex, matched=list, with_values=bint)
 cpdef scan(Call call, int kind, bytes names_only=*)
 @cython.locals(collection=kernel.CollectionIndex)
-cpdef pick(Call call, int kind, bytes with_values=*, shown=*)
+cpdef pick(Call call, int kind, bytes with_values=*, value_reply=*)

@@ -1,7 +1,8 @@
 """Helpers for commands on a whole collection, which may have a million elements.
 
-A long command runs in parts (``Partial``), and other clients get a turn between them. A part may run several
-times, so its handler must do the same in each run.
+A long command runs in *parts* (``Partial``), one per commit, and other clients get a turn between them. Any
+part may be rerun, so its handler must do the same in each run. A long computation is written as a generator
+(``Steps``); the code between two yields is a *step*, and ``Computation`` runs one step per part.
 
 This module is compiled (``whole_collections.pxd``).
 """
@@ -38,7 +39,7 @@ from sadik.kernels import typed
 from sadik.node.data.records import Record
 
 PART_ELEMENTS: Final = 1024
-"""Elements that change in one commit: some milliseconds of work, in which no other client is served."""
+"""The most elements that change in one commit. That blocks the event loop for a few milliseconds."""
 PART_BYTES: Final = 1 << 20
 """The most bytes of names and values in one commit."""
 WHOLE_ELEMENTS: Final = 100_000
@@ -46,7 +47,7 @@ WHOLE_ELEMENTS: Final = 100_000
 WHOLE_BYTES: Final = 16 << 20
 """The most bytes in such a commit. Each element counts with its key, name and value."""
 STEP: Final = 5000
-"""Elements that are looked at, or shown, in a step of a few milliseconds."""
+"""The number of elements that one step examines or encodes, which takes a few milliseconds."""
 REPEATS_MAX: Final = 1 << 20
 """The most elements that a negative count may ask for."""
 _SMALL_BYTES: Final = 128 << 10
@@ -56,7 +57,7 @@ _DRAWN_MAX: Final = 64
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""A long computation on collections. It yields where other clients may have a turn, and change them."""
+"""A long computation on collections. Wherever it yields, other clients may run and change them."""
 
 
 def last_reply(replies: Sequence[Reply]) -> Reply:
@@ -83,7 +84,7 @@ def all_popped(replies: Sequence[Reply]) -> Reply:
 
 
 class Computation:
-    """A handler that runs a long computation, one step in each part. Its result is the next handler."""
+    """A handler that runs a long computation, one step per part, and then the handler that it returns."""
 
     def __init__(self, steps: Steps[Handler]) -> None:
         self._steps = self._take(steps)
@@ -95,7 +96,7 @@ class Computation:
         return self._rest(call)  # type: ignore[misc]
 
     def _take(self, steps: Steps[Handler]) -> Steps[None]:
-        # To catch the result in a StopIteration would cost more than a short computation.
+        # Catching the result from a StopIteration would cost more than a short computation.
         try:
             self._rest = yield from steps
         except SadikError as failure:
@@ -116,7 +117,7 @@ def encode_in_steps(items: Sequence[T], shape: Callable[[Any], Reply], protocol:
     """Encode the reply of many items.
 
     Args:
-        shape: Makes an array, or a set, of some items.
+        shape: Wraps a slice of the items as an array or set reply.
     """
     if len(items) <= STEP:
         return reply_handler(shape(items))
@@ -128,28 +129,28 @@ def encode_in_steps(items: Sequence[T], shape: Callable[[Any], Reply], protocol:
 
 
 def names_of(collection: kernel.CollectionIndex) -> Steps[list[bytes]]:
-    """The names of all elements. An element that exists all the time comes exactly once."""
+    """The names of all elements. An element that exists throughout is returned exactly once."""
     if len(collection) <= STEP:
         return collection.names()
-    found: list[bytes] = []
+    names: list[bytes] = []
     cursor, page = collection.page(0, STEP)
     while cursor:
-        found += [name for name, _ in page]
+        names += [name for name, _ in page]
         yield
         cursor, page = collection.page(cursor, STEP)
-    return found + [name for name, _ in page]
+    return names + [name for name, _ in page]
 
 
 def stored_items(
     collection: kernel.CollectionIndex, expiries: dict[bytes, int]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The names and payloads of a collection, as ``Replacement`` takes them.
+    """Yield the names and payloads of a collection, in the form that ``Replacement`` takes.
 
-    They are read page by page, and the collection may change meanwhile. An element that exists all the time
-    comes exactly once.
+    They are read page by page, and the collection may change meanwhile. An element that exists throughout is
+    yielded exactly once.
 
     Args:
-        expiries: Gets the expiries of each page.
+        expiries: Updated with the field expiries of each page.
     """
     if collection.kind == typed.STREAM:
         yield from in_copy_order(collection)
@@ -189,16 +190,16 @@ def stored_payload(collection: kernel.CollectionIndex, name: bytes) -> bytes | N
 # Writes.
 
 
-def take(call: Call, owner: Record, names: list[bytes]) -> None:
-    """Remove elements of a collection. The expiry goes with the last one."""
-    kind = owner.kind
+def take(call: Call, key_record: Record, names: list[bytes]) -> None:
+    """Remove elements of a collection. Removing the last one also clears the key's expiry."""
+    kind = key_record.kind
     for name in names:
-        call.transaction.element(owner, kind, name).delete()
-    owner.forget_expiry()
+        call.transaction.element(key_record, kind, name).delete()
+    key_record.forget_expiry()
 
 
 def fits_one_commit(key: bytes, count: int, size: int) -> bool:
-    """Whether one commit replaces a key by so many elements, whose names and values have so many bytes."""
+    """Whether ``count`` elements with ``size`` bytes of names and values can replace a key atomically."""
     return count <= WHOLE_ELEMENTS and count * len(key) + size <= WHOLE_BYTES
 
 
@@ -209,8 +210,8 @@ class Replacement:
 
     Args:
         items: Names and payloads.
-        expires_at_ms: None takes the bucket's time to live.
-        reply: Makes the reply of the number of elements.
+        expires_at_ms: None uses the bucket's TTL.
+        reply: Builds the reply from the number of elements written.
         done: The number of elements that earlier parts have written.
         expiries: By name, the expiries of the fields that expire.
     """
@@ -241,22 +242,23 @@ class Replacement:
     def _write_part(self, call: Call) -> Reply:
         if self._part is None:
             self._part = self._next_part() if self._done else self._first_part()
-        transaction, owner = call.transaction, call.transaction.key(self._key)
-        # The old elements are not read, so no write may be backdated below them.
+        transaction, key_record = call.transaction, call.transaction.key(self._key)
+        # The old elements are not read, so these writes need fresh timestamps. Backdated ones could be too
+        # low.
         is_dependent, transaction.is_dependent = transaction.is_dependent, False
-        if not self._done and owner.stored:
-            owner.delete()
+        if not self._done and key_record.stored:
+            key_record.delete()
         if self._part:
-            owner.open(
+            key_record.open(
                 self._kind, default_expiry_ms(call) if self._expires_at_ms is None else self._expires_at_ms
             )
             if self._expiries:
-                owner.expect_lapse()
+                key_record.expect_lapse()
         for count, (name, payload) in enumerate(self._part, 1):
             if not count % STEP:
                 call.note_progress()
             when = self._expiries.get(name, -1) if self._expiries else -1
-            transaction.new_element(owner, self._kind, name).put(payload, when)
+            transaction.new_element(key_record, self._kind, name).put(payload, when)
         transaction.is_dependent = is_dependent
         done = self._done + len(self._part)
         if self._is_last:
@@ -267,27 +269,27 @@ class Replacement:
         return Partial(None, rest, f"{done} elements were written")
 
     def _first_part(self) -> list[tuple[bytes, bytes]]:
-        found: list[tuple[bytes, bytes]] = []
+        part: list[tuple[bytes, bytes]] = []
         size = 0
         for item in self._items:
-            found.append(item)
+            part.append(item)
             size += len(item[0]) + len(item[1])
-            if not fits_one_commit(self._key, len(found), size):
-                self._items = chain(found, self._items)
+            if not fits_one_commit(self._key, len(part), size):
+                self._items = chain(part, self._items)
                 return self._next_part()
         self._is_last = True
-        return found
+        return part
 
     def _next_part(self) -> list[tuple[bytes, bytes]]:
-        found: list[tuple[bytes, bytes]] = []
+        part: list[tuple[bytes, bytes]] = []
         size = 0
         for item in self._items:
-            found.append(item)
+            part.append(item)
             size += len(item[0]) + len(item[1])
-            if len(found) == PART_ELEMENTS or size >= PART_BYTES:
-                return found
+            if len(part) == PART_ELEMENTS or size >= PART_BYTES:
+                return part
         self._is_last = True
-        return found
+        return part
 
 
 # Reads.
@@ -323,21 +325,23 @@ def scan(call: Call, kind: int, names_only: bytes = b"") -> Reply:
         if count < 1:
             raise CommandError(SYNTAX_ERROR)
     cursor, items = collection.page(cursor, min(count, SCAN_COUNT_MAX))
-    found: list[bytes] = []
+    matched: list[bytes] = []
     for name, value in items:
         if matches is None or matches(name):
-            found += (name, value) if with_values else (name,)
-    return [b"%d" % cursor, found]
+            matched += (name, value) if with_values else (name,)
+    return [b"%d" % cursor, matched]
 
 
-def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes], Reply] = bytes) -> Reply:
+def pick(
+    call: Call, kind: int, with_values: bytes = b"", value_reply: Callable[[bytes], Reply] = bytes
+) -> Reply:
     """SRANDMEMBER, HRANDFIELD and ZRANDMEMBER key [count [WITHVALUES]]: random elements.
 
-    With a negative count an element may come several times.
+    With a negative count, an element may be returned several times.
 
     Args:
         with_values: The option that asks for values.
-        shown: Makes the reply for one value.
+        value_reply: Converts one value into its reply.
     """
     if len(call.arguments) == 2:
         collection = call.members(kind)
@@ -357,27 +361,27 @@ def pick(call: Call, kind: int, with_values: bytes = b"", shown: Callable[[bytes
     if collection is None:
         return []
     if count < 0:
-        draw = partial(_drawn, collection, -count, call.random(), shown if shows_values else None)
-        room = partial(ReplyRoom, call.server.limits.output_bytes_max, collection.bytes_whole())
-        return Computation(_reply_with_repeats(draw, -count, room, call.session.protocol))(call)
+        draw = partial(_drawn, collection, -count, call.random(), value_reply if shows_values else None)
+        new_limit = partial(ReplyRoom, call.server.limits.output_bytes_max, collection.bytes_whole())
+        return Computation(_reply_with_repeats(draw, -count, new_limit, call.session.protocol))(call)
     names = collection.random(min(count, len(collection)), call.random())
-    shape = partial(_with_values, collection, shown) if shows_values else list
+    shape = partial(_with_values, collection, value_reply) if shows_values else list
     return Computation(encode_in_steps(names, shape, call.session.protocol))(call)
 
 
 def _drawn(
-    collection: kernel.CollectionIndex, count: int, seed: int, shown: Callable[[bytes], Reply] | None
+    collection: kernel.CollectionIndex, count: int, seed: int, value_reply: Callable[[bytes], Reply] | None
 ) -> Iterator[tuple[int, Reply]]:
     """Draw random elements with repetition. Each step yields the count so far, and its elements."""
     items: list[Any] = []
     drawn = size = 0
     while drawn < count and len(collection):
         for name in collection.random(min(_DRAWN_MAX, count - drawn), seed ^ drawn, True):
-            items.append(name if shown is None else (name, shown(collection.get(name) or b"")))
+            items.append(name if value_reply is None else (name, value_reply(collection.get(name) or b"")))
             drawn, size = drawn + 1, size + size_of(items[-1])
             if size >= PART_BYTES or len(items) == STEP or drawn == count:
-                yield drawn, items if shown is None else Pairs(items)
-                # The other names of this draw may have gone meanwhile.
+                yield drawn, items if value_reply is None else Pairs(items)
+                # After the yield, the other names of this draw may have been removed, so draw again.
                 items, size = [], 0
                 break
 
@@ -385,20 +389,20 @@ def _drawn(
 def _reply_with_repeats(
     draw: Callable[[], Iterator[tuple[int, Reply]]],
     count: int,
-    new_room: Callable[[], ReplyRoom],
+    new_limit: Callable[[], ReplyRoom],
     protocol: int,
 ) -> Steps[Handler]:
     """The reply for a negative count. A long reply is drawn twice: the first pass only measures it."""
-    room = new_room()
+    reply_limit = new_limit()
     for number, (drawn, part) in enumerate(draw()):
-        room.take(size_of(part))
+        reply_limit.take(size_of(part))
         if drawn == count and not number:
             return reply_handler(part)
         yield
-    # Other clients may have changed the collection, so the second pass counts, too.
-    room, parts = new_room(), []
+    # Other clients may have changed the collection, so the second pass is measured too.
+    reply_limit, parts = new_limit(), []
     for drawn, part in draw():
-        room.take(size_of(part))
+        reply_limit.take(size_of(part))
         parts.append(encode(part, protocol))
         if drawn == count:
             return reply_handler(Encoded(join(parts)))
@@ -408,6 +412,6 @@ def _reply_with_repeats(
 
 
 def _with_values(
-    collection: kernel.CollectionIndex, shown: Callable[[bytes], Reply], names: Sequence[bytes]
+    collection: kernel.CollectionIndex, value_reply: Callable[[bytes], Reply], names: Sequence[bytes]
 ) -> Reply:
-    return Pairs([(one, shown(collection.get(one) or b"")) for one in names])
+    return Pairs([(name, value_reply(collection.get(name) or b"")) for name in names])

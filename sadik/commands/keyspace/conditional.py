@@ -1,7 +1,7 @@
 """DELEX: deletes a key only if it has a certain value. Clients release locks with it.
 
-DELEX is advisory, like SET NX. It compares the value of a quorum of replicas, and may miss a write that
-reaches another node at the same time. Sadik lacks Redis' digests of values (IFDEQ, IFDNE).
+DELEX is advisory, like SET NX. It compares the value that a read quorum returns, and may miss a concurrent
+write on another node. Sadik does not support Redis' value digests (IFDEQ, IFDNE).
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""COPY, MOVE, RENAME and RENAMENX: a key's values, with their expiry and metadata, under another name.
+"""COPY, MOVE, RENAME and RENAMENX: write a key's values, expiry and metadata under another name.
 
-A copy runs at the coordinator of its destination, and reads its source like any other read. RENAME is one
-step if the two keys have one coordinator. Otherwise it is two writes, and so is the RENAME of a collection
-that is too large for one commit. It then copies first, and deletes the copied values or elements. A failure
-between the two writes leaves both keys. A new value or element that reaches the old key meanwhile stays. An
-exact bucket refuses keys of two partitions.
+A copy runs on the coordinator of its destination, and reads its source like any other read. RENAME is atomic
+if both keys have the same coordinator. Otherwise, and for a collection that is too large for one commit, it
+takes two writes: it copies first, and then deletes exactly the values or elements that it has copied. A
+failure between the two writes leaves both keys. A value or element that is written to the old key meanwhile
+stays there. A strongly consistent bucket rejects keys in different partitions.
 
-A transaction has one bucket. So MOVE, and COPY into another database, always take several steps.
+A transaction covers one bucket. MOVE, and COPY into another database, therefore always take several commands
+(``transfers.py``).
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ def _copy_options(session: Session, arguments: list[bytes]) -> tuple[bool, bytes
 
 
 def _leaves_database(session: Session, arguments: list[bytes]) -> bool:
-    """Whether COPY names another database. Only the client's node knows the user's rights there."""
+    """Whether COPY names another database. Only the client's node knows the user's permissions there."""
     if len(arguments) < 5 or session.from_node:
         return False
     try:
@@ -104,7 +105,7 @@ def copy(call: Call) -> Reply:
     """COPY source destination [DB number] [REPLACE]: 1 if the source was copied."""
     source, destination = call.records
     replaces, bucket = _copy_options(call.session, call.arguments)
-    # A client that has logged in to a named bucket calls it database 0. A forwarded command lacks that fact.
+    # A client that has logged in to a named bucket calls it database 0. Forwarding loses ``Session.home``.
     is_home = call.session.from_node and bucket == b"0" and not call.session.bucket.isdigit()
     if bucket != call.session.bucket and not is_home:
         raise CommandError("ERR COPY into another database is not allowed from script")
@@ -181,7 +182,7 @@ async def _rename(call: Call, *options: bytes) -> bool:
 
 
 def _ends(call: Call, new: bytes, bucket: bytes) -> tuple[TransferEnd, TransferEnd]:
-    """The source and the destination of a transfer into another bucket. Checks the rights on that bucket."""
+    """The source and destination of a transfer into ``bucket``. Checks the permission to write there."""
     session = call.session
     if not session.user.may(Right.WRITE, bucket):
         raise CommandError(f"NOPERM {session.user.refusal(Right.WRITE, bucket)}")
@@ -199,7 +200,7 @@ async def copy_to_database(call: Call) -> Reply:
 
 
 def _node_at_remote_home(call: Call, key: bytes, destination: bytes) -> NodeId | None:
-    """A node that holds a client's key, if another site is the home of its bucket and of the destination."""
+    """A remote node to relay MOVE to, if both buckets have the same remote home site. Otherwise None."""
     services, bucket = call.server.node, call.session.bucket
     home = services.buckets.properties(bucket).home
     if call.session.from_node or not home or home != services.buckets.properties(destination).home:
@@ -217,7 +218,7 @@ async def move(call: Call) -> Reply:
         raise CommandError(_SAME_KEY)
     source, destination = _ends(call, key, bucket)
     if (node := _node_at_remote_home(call, key, bucket)) is not None:
-        # Each step would cross the link.
+        # Run from here, each step of the move would cross the link between the sites.
         reply = await call.server.executor.forwarding.relay(node, call.session, call.arguments)
         if reply is not NOT_RUN:
             return reply

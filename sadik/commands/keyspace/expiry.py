@@ -1,7 +1,8 @@
-"""Times to live: EXPIRE and its variants, and the expiry options of SET, GETEX and SETEX.
+"""Key expiry (TTL): EXPIRE and its variants, and the expiry options of SET, GETEX and SETEX.
 
-Every value carries its expiry as an absolute time, the same on every replica. A new expiry is a new write of
-the value, under a new dot; a time that has passed writes a tombstone. So no node deletes by itself.
+Every value carries its expiry as an absolute time, which is the same on every replica. Changing the expiry
+rewrites the value under a new dot, and a time in the past writes a tombstone. So no node has to issue deletes
+of its own.
 
 This module is compiled (``expiry.pxd``).
 """
@@ -86,7 +87,8 @@ def expire(command: str, unit_ms: int, relative: bool, call: Call) -> Reply:
     if not record.exists or (conditions and not is_allowed(conditions, record.expires_at_ms, when)):
         return 0
     if when - call.now_ms < 2 * call.server.clock_offset_max_ms:
-        # A fast clock may have stamped elements after an expiry that is this near.
+        # A node with a fast clock may have written elements whose timestamps are later than so near an
+        # expiry.
         call.transaction.learn_stamps(record)
     if when <= call.now_ms:
         record.delete()
@@ -155,15 +157,15 @@ def getex_expiry(arguments: list[bytes]) -> tuple[bytes, bytes]:
 
     An option may be repeated, and the last one counts, as in Redis.
     """
-    found, argument = b"", b""
+    option, argument = b"", b""
     rest = iter(arguments)
     for item in rest:
         word = option_word(item)
         operand = next(rest, None) if word in UNITS else b""
-        if (word != b"PERSIST" and word not in UNITS) or operand is None or found not in (b"", word):
+        if (word != b"PERSIST" and word not in UNITS) or operand is None or option not in (b"", word):
             raise CommandError(SYNTAX_ERROR)
-        found, argument = word, operand
-    return found, argument
+        option, argument = word, operand
+    return option, argument
 
 
 _READ: Final = ("readonly", "fast")

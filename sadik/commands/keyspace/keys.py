@@ -20,7 +20,7 @@ SCAN_COUNT_DEFAULT: Final = 10
 SCAN_COUNT_MAX: Final = 10_000
 """The most keys of one SCAN call, whatever COUNT says."""
 NUMBERED_BUCKETS: Final = len(DATABASES)
-"""Databases of Redis: SELECT 0 to 15 take the buckets ``0`` to ``15``."""
+"""The number of Redis databases. SELECT 0 to 15 choose the buckets ``0`` to ``15``."""
 _EMBEDDED_BYTES_MAX: Final = 44
 """The longest string with Redis' encoding ``embstr``."""
 _CURSOR_STOP: Final = 1 << CURSOR_BITS
@@ -33,7 +33,7 @@ TYPE_NAMES: Final = ("string", "set", "hash", "zset", "list", "stream")
 
 
 def delete(call: Call) -> Reply:
-    """DEL and UNLINK key [key ...]: the number of keys that had a value, even beside a newer delete."""
+    """DEL and UNLINK key [key ...]: the number of keys with a value, even one hidden by a newer delete."""
     call.transaction.overwrite()
     deleted = 0
     for record in call.records:
@@ -81,7 +81,7 @@ def object_idletime(call: Call) -> Reply:
     record = call.record
     if not record.exists:
         return None
-    # Elements are records of their own. So a collection counts from its making, or from its latest expiry.
+    # Elements are separate records, so a collection is idle since its creation or its last expiry change.
     return max(call.now_ms - stamp_ms(versions.stamp_max(record.stored)), 0) // 1000
 
 
@@ -106,7 +106,7 @@ def database_bucket(argument: bytes) -> bytes:
 
 
 def selected_bucket(session: Session, argument: bytes) -> bytes:
-    """The bucket of a database number. If the log-in has named a bucket, that is database 0, the only one."""
+    """The bucket for a database number. A bucket named at login is database 0, and the only one."""
     bucket = database_bucket(argument)
     if session.home == b"0":
         return bucket
@@ -117,7 +117,7 @@ def selected_bucket(session: Session, argument: bytes) -> bytes:
 
 
 def parse_cursor(argument: bytes) -> int:
-    """A cursor of SCAN and its like."""
+    """Parse the cursor of SCAN, HSCAN, SSCAN or ZSCAN."""
     if argument.isdigit() and len(argument) <= 19 and (cursor := int(argument)) < _CURSOR_STOP:
         return cursor
     raise CommandError("ERR invalid cursor")

@@ -1,4 +1,4 @@
-"""DUMP and RESTORE in Redis' format. MIGRATE at a Redis sends RESTORE, or RESTORE-ASKING from a cluster.
+"""DUMP and RESTORE in Redis' format. MIGRATE on a Redis server sends RESTORE or RESTORE-ASKING.
 
 The code for the format is imported at its first use, because most nodes never need its memory.
 """
@@ -79,7 +79,7 @@ def restore(call: Call) -> Reply:
 
 
 def _write(write: Handler, replaces: bool, expires_at_ms: int, call: Call) -> Reply:
-    # Another client may have made the key while a long payload was read.
+    # Another client may have created the key while a long payload was being decoded.
     _check_free(call, replaces)
     if not -1 < expires_at_ms <= call.now_ms:
         return write(call)

@@ -1,7 +1,8 @@
 """SORT of a list, a set or a sorted set.
 
-A long SORT is a computation in steps. Only the transaction of a part can read the keys of BY and GET. So the
-computation yields their names, and gets their values once the replicas have confirmed that part.
+A long SORT is a generator that runs one step per part (``whole_collections.py``). The keys of BY and GET can
+be read only through the transaction of a part. The generator therefore yields the lookups that it needs, and
+is sent their values once the replicas have validated that part.
 
 This module is compiled (``sorting.pxd``).
 """
@@ -46,7 +47,7 @@ Values: TypeAlias = "list[bytes | None]"
 Lookups = list[tuple[bytes, bytes]]
 """The lookups of BY and GET, as pairs of pattern and element."""
 Steps: TypeAlias = "Generator[Lookups | None, Values, T]"
-"""A sort in steps. It yields None for a pause, or lookups, and then gets at least their first value."""
+"""A sort in steps. It yields None to pause, or lookups, and is sent at least the first one's value."""
 SortedRun = list[tuple[Any, ...]]
 """A sorted run of tuples, each with weights and an element. It is reversed, so ``pop`` gives the first."""
 
@@ -96,15 +97,15 @@ def stored_key(arguments: Sequence[bytes]) -> bytes | None:
 
 def _look_up(call: Call, wanted: Lookups) -> Values:
     """The values of the first lookups, as many as fit into one part."""
-    found: Values = []
+    values: Values = []
     size = -call.transaction.size
     for pattern, element in wanted:
         value = _value(call, pattern, element)
-        found.append(value)
+        values.append(value)
         size += len(pattern) + len(element) + (0 if value is None else len(value))
         if size + call.transaction.size > 4 * PART_BYTES:
             break
-    return found
+    return values
 
 
 def _value(call: Call, pattern: bytes, element: bytes) -> bytes | None:
@@ -122,16 +123,16 @@ def _value(call: Call, pattern: bytes, element: bytes) -> bytes | None:
     return (call.transaction.element(record, typed.HASH, name) if name else record).shown
 
 
-def _values(wanted: Lookups, room: ReplyRoom) -> Steps[Values]:
-    """The values of all patterns."""
-    found: Values = []
-    while len(found) < len(wanted):
-        if found:
+def _values(wanted: Lookups, reply_limit: ReplyRoom) -> Steps[Values]:
+    """Yield lookups until all of ``wanted`` have their values, and return those."""
+    values: Values = []
+    while len(values) < len(wanted):
+        if values:
             yield None
-        part = yield wanted[len(found) :]
-        room.take(size_of(part))
-        found += part
-    return found
+        part = yield wanted[len(values) :]
+        reply_limit.take(size_of(part))
+        values += part
+    return values
 
 
 def _number(weight: bytes | None) -> float:
@@ -142,36 +143,40 @@ def _number(weight: bytes | None) -> float:
 
 
 def _with_weights(
-    options: _SortOptions, kind: int, page: list[tuple[bytes, bytes]], room: ReplyRoom
+    options: _SortOptions, kind: int, page: list[tuple[bytes, bytes]], reply_limit: ReplyRoom
 ) -> Steps[SortedRun]:
-    """The weights of a page of a collection (``Collection.page``)."""
+    """The sort weights for a page of a collection (``CollectionIndex.page``)."""
     if not options.sorts:
         # A set has no order of its own, and a stored result should not depend on the node.
         return list(page) if kind == typed.LIST else [(float(text or 0), name) for name, text in page]
     at = 1 if kind == typed.LIST else 0
     elements = [item[at] for item in page]
     if options.by == b"#":
-        return [(one,) for one in elements] if options.alpha else [(_number(one), one) for one in elements]
-    weights = yield from _values([(options.by, one) for one in elements], room)
+        return (
+            [(element,) for element in elements]
+            if options.alpha
+            else [(_number(element), element) for element in elements]
+        )
+    weights = yield from _values([(options.by, element) for element in elements], reply_limit)
     if options.alpha:
-        return [(weights[at] is not None, weights[at] or b"", one) for at, one in enumerate(elements)]
-    return [(_number(weights[at]), one) for at, one in enumerate(elements)]
+        return [(weights[at] is not None, weights[at] or b"", element) for at, element in enumerate(elements)]
+    return [(_number(weights[at]), element) for at, element in enumerate(elements)]
 
 
 def _runs(
-    options: _SortOptions, collection: kernel.CollectionIndex, room: ReplyRoom
+    options: _SortOptions, collection: kernel.CollectionIndex, reply_limit: ReplyRoom
 ) -> Steps[list[SortedRun]]:
-    """Sort each page of a collection. With a short LIMIT one run keeps the first elements so far."""
+    """Sort each page of a collection into a run. With a small LIMIT, keep only the top elements so far."""
     runs: list[SortedRun] = []
     cursor, stop = 0, options.offset + options.count
     is_short = options.count >= 0 and stop <= STEP
     while True:
         cursor, page = collection.page(cursor, STEP)
-        run = yield from _with_weights(options, collection.kind, page, room)
+        run = yield from _with_weights(options, collection.kind, page, reply_limit)
         if is_short and runs:
             best = runs.pop()
             if best and len(best) == stop:
-                run = [one for one in run if (one > best[0]) == options.descending]
+                run = [candidate for candidate in run if (candidate > best[0]) == options.descending]
             run += best
         run.sort(reverse=not options.descending)
         runs.append(run[max(0, len(run) - stop) :] if is_short else run)
@@ -211,14 +216,14 @@ def _sorting(
     protocol: int,
 ) -> Steps[Handler]:
     """All steps of a SORT. Returns the handler that replies, or that stores the result."""
-    room, skipped = ReplyRoom(bytes_max, collection.bytes_whole()), options.offset
+    reply_limit, skipped = ReplyRoom(bytes_max, collection.bytes_whole()), options.offset
     if not options.sorts and collection.kind != typed.SET and 0 <= options.count <= STEP:
         runs, skipped = [_window(options, collection)], 0
     else:
         runs = yield from _runs(options, collection, ReplyRoom(bytes_max, collection.bytes_whole()))
     count = max(0, sum(map(len, runs)) - skipped)
     left = (count if options.count < 0 else min(count, options.count)) * (len(options.gets) or 1)
-    room.check(left * size_of(None))
+    reply_limit.check(left * size_of(None))
     merged: Iterable[tuple[Any, ...]] = (
         reversed(runs[0]) if len(runs) == 1 else heapq.merge(*map(_drained, runs), reverse=options.descending)
     )
@@ -231,7 +236,7 @@ def _sorting(
     is_encoded = options.store is None and left > STEP
     while left:
         if options.gets:
-            values = yield from _values(list(islice(wanted, min(left, STEP))), room)
+            values = yield from _values(list(islice(wanted, min(left, STEP))), reply_limit)
         else:
             values = [item[-1] for item in islice(merged, min(left, STEP))]
         parts.append(encode(values, protocol) if is_encoded else values)
@@ -248,7 +253,7 @@ def _sorting(
 
 
 def _advance(steps: Steps[Handler], values: Values | None) -> Lookups | Handler | None:
-    """Take a step. Returns what the computation yields, or its handler at the end."""
+    """Run one step. Returns what the generator yields, or its final handler."""
     try:
         return next(steps) if values is None else steps.send(values)
     except StopIteration as end:
@@ -259,10 +264,10 @@ def _advance(steps: Steps[Handler], values: Values | None) -> Lookups | Handler 
 
 
 class _SortStep:
-    """The handler of a later part of a SORT. It may run several times, but takes its step only once.
+    """The handler of a later part of a SORT. It may be rerun, but advances the generator only once.
 
     Args:
-        values: The result of the lookup in the part before, if there was one.
+        values: The results of the previous part's lookups, if it had any.
     """
 
     def __init__(self, steps: Steps[Handler], values: Values | None) -> None:
@@ -289,7 +294,7 @@ def sort(call: Call) -> Reply:
     if collection is None:
         return [] if options.store is None else _store(options.store, [], 0, call)
     steps = _sorting(options, collection, call.server.limits.output_bytes_max, call.session.protocol)
-    # Each run of the first part has a computation of its own, which may take unconfirmed values.
+    # Every rerun of the first part creates a new generator, so it may be sent values that are not validated.
     outcome = _advance(steps, None)
     while isinstance(outcome, list):
         outcome = _advance(steps, _look_up(call, outcome))
@@ -298,19 +303,19 @@ def sort(call: Call) -> Reply:
 
 def _store(key: bytes, parts: list[Values], done: int, call: Call) -> Reply:
     """Write as many values as one commit takes."""
-    owner = call.transaction.key(key)
-    if not done and owner.exists:
-        owner.delete()
+    key_record = call.transaction.key(key)
+    if not done and key_record.exists:
+        key_record.delete()
     if not parts:
         return 0
     if not done and (count := sum(map(len, parts))) <= WHOLE_ELEMENTS:
-        values = [one or b"" for part in parts for one in part]
+        values = [value or b"" for part in parts for value in part]
         if fits_one_commit(key, count, sum(map(len, values))):
-            OrderedCollection(call, owner).push(values, left=False)
+            OrderedCollection(call, key_record).push(values, left=False)
             return count
-    values = [one or b"" for one in parts[0][:PART_ELEMENTS]]
+    values = [value or b"" for value in parts[0][:PART_ELEMENTS]]
     count = part_of(values)
-    OrderedCollection(call, owner).push(values[:count], left=False)
+    OrderedCollection(call, key_record).push(values[:count], left=False)
     rest, done = [parts[0][count:], *parts[1:]] if count < len(parts[0]) else parts[1:], done + count
     return Partial(None, partial(_store, key, rest, done), f"{done} elements were written") if rest else done
 

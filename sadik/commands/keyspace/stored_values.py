@@ -42,7 +42,7 @@ def dump_steps(call: Call) -> Steps[Handler] | None:
     collection = call.members(record.kind)
     if collection is None:
         return None
-    # Other clients may change the collection between two steps.
+    # Other clients may change the collection between two steps, so a large one is copied first.
     return _encoded(collection.above(0, True) if len(collection) >= STEP else collection)
 
 
@@ -80,13 +80,13 @@ def _value_of(collection: kernel.CollectionIndex) -> Steps[RdbValue]:
 
 
 def _hash_of(collection: kernel.CollectionIndex) -> Steps[RdbHash]:
-    found, cursor = RdbHash({}), 0
+    result, cursor = RdbHash({}), 0
     while True:
         cursor, page = collection.page(cursor, STEP)
-        found.fields.update(page)
-        found.expiries.update(expiries_of(collection, page))
+        result.fields.update(page)
+        result.expiries.update(expiries_of(collection, page))
         if not cursor:
-            return found
+            return result
         yield
 
 
@@ -139,7 +139,7 @@ def _put(value: bytes, expires_at_ms: int, call: Call) -> Reply:
 def _elements(
     value: _Collection, write: tuple[int, int], now_ms: int
 ) -> tuple[int, Iterator[tuple[bytes, bytes]]]:
-    """The kind of a collection, and its records. ``write`` is an actor and a stamp for a list's positions."""
+    """The type of a collection, and its records. ``write`` is the dot for a list's positions."""
     if isinstance(value, RdbList):
         return typed.LIST, zip(_positions(*write), value.items, strict=False)
     if isinstance(value, RdbSet):
@@ -152,7 +152,7 @@ def _elements(
 
 
 def _positions(actor: int, stamp: int) -> Iterator[bytes]:
-    made = [b""]
+    positions = [b""]
     while True:
-        made = pushed(made[-1], 16, actor, stamp, False)
-        yield from made
+        positions = pushed(positions[-1], 16, actor, stamp, False)
+        yield from positions

@@ -1,6 +1,7 @@
-"""Carries a key to another name or bucket by the commands of ``dumps.py``.
+"""Transfers a key to another name or bucket with the internal commands of ``dumps.py``.
 
-The copy is acknowledged before the source is removed. So a failure may leave both keys, but never none.
+``copying.py`` reads the source, writes the destination, and for a move then removes the source. The copy is
+acknowledged before the source is removed, so a failure may leave both keys, but never neither.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _INCOMPLETE: Final = "the old key is intact, the new one may be incomplete"
 
 
 class TransferEnd:
-    """The source or the destination of a transfer. The caller has checked the rights on its bucket."""
+    """The source or destination of a transfer. The caller has checked the permissions on its bucket."""
 
     def __init__(self, call: Call, key: bytes, bucket: bytes) -> None:
         self._server, self._key = call.server, key
@@ -42,7 +43,7 @@ class TransferEnd:
 
     @contextmanager
     def doubting(self, state: str) -> Iterator[None]:
-        """Add the state of the two keys to an error."""
+        """Extend any error to say that the outcome is unknown, and what ``state`` the keys are in."""
         try:
             yield
         except CommandError as failure:
@@ -50,7 +51,7 @@ class TransferEnd:
             raise CommandError(f"{cause}; the {self._verb} {UNKNOWN}: {state}") from failure
 
     async def read(self) -> list[Dump]:
-        """The pages of the key; none if it is missing or ends meanwhile. Later pushes are left out."""
+        """Read all pages of the key; none if it is missing or disappears. Later pushes are left out."""
         pages: list[Dump] = []
         while not pages or pages[-1].following:
             page = dump_in(await self._run(DUMP, b"%d" % (pages[-1].following if pages else 0)))
@@ -80,10 +81,10 @@ class TransferEnd:
         return decoded(await self._run(DROP, encode(page)), PageChanges)
 
     async def remove(self, pages: list[Dump], copy: TransferEnd) -> bool:
-        """Remove the pages that ``copy`` has got.
+        """Remove from this key the pages that were written to ``copy``.
 
-        An element that a client has changed or removed meanwhile counts as changed before the move. A string
-        that has changed stays. Its copy is removed then, and the result is False.
+        If a client has changed or removed an element meanwhile, the copy gets the same change, as if it had
+        preceded the move. A string that has changed stays. Its copy is then removed, and the result is False.
         """
         with self.doubting(BOTH_KEYS_MAY_EXIST):
             if pages[0].kind:
@@ -95,9 +96,9 @@ class TransferEnd:
         return True
 
     async def _move_rest(self, copy: TransferEnd) -> None:
-        """Move the records that a stream has got during the transfer.
+        """Move the records that were added to a stream during the transfer.
 
-        Pending entries must match their group.
+        Otherwise a group and its pending entries would not match.
         """
         pages = [replace(page, cursor=1) for page in await self.read() if page.kind == typed.STREAM]
         for page in pages:
@@ -106,23 +107,25 @@ class TransferEnd:
 
     async def _remove_elements(self, pages: list[Dump], copy: TransferEnd) -> bool:
         """Remove the copied elements from the source. Returns True if the collection was unchanged."""
-        # A fingerprint stands for the pages only if it is that of each page.
+        # The fingerprint describes the pages only if all of them were read under the same one.
         is_snapshot = all(page.fingerprint == pages[0].fingerprint for page in pages)
-        # The groups of a stream go first, because their consumers would skip the removed entries.
+        # Remove a stream's groups first, because their consumers would skip the removed entries.
         for page in reversed(pages):
             other = replace(page, cursor=1, fingerprint=0)
-            found = await self._drop(page if is_snapshot else other)
-            if found.is_whole:
+            changes = await self._drop(page if is_snapshot else other)
+            if changes.is_whole:
                 return True
-            if found.changed:
-                await copy._run(FILL, encode(replace(other, items=found.changed, expiries=found.expiries)))
-            if found.gone:
-                await copy._drop(replace(other, items=[(one, b"") for one in found.gone]))
+            if changes.changed:
+                await copy._run(
+                    FILL, encode(replace(other, items=changes.changed, expiries=changes.expiries))
+                )
+            if changes.gone:
+                await copy._drop(replace(other, items=[(name, b"") for name in changes.gone]))
         return False
 
 
 def _joined(key: bytes, pages: list[Dump]) -> list[Dump]:
-    """Make one page of all that fits into one commit, so that no reader sees a part of the copy."""
+    """Join the pages if all fit into one commit, so that no reader sees a partial copy."""
     count = size = 0
     for page in pages:
         count += len(page.items)
@@ -135,9 +138,9 @@ def _joined(key: bytes, pages: list[Dump]) -> list[Dump]:
 
 
 def _groups_last(pages: list[Dump]) -> list[Dump]:
-    """Give the groups of a stream a last page, so that no consumer reads a part of the copy."""
+    """Move a stream's groups to a final page, so that no consumer reads a partial copy."""
     groups = [item for page in pages for item in page.items if item[0].startswith(GROUPS)]
     rest = [
-        replace(one, items=[item for item in one.items if not item[0].startswith(GROUPS)]) for one in pages
+        replace(page, items=[item for item in page.items if not item[0].startswith(GROUPS)]) for page in pages
     ]
     return [*rest, replace(pages[-1], items=groups)] if groups else pages

@@ -1,7 +1,7 @@
 """Removes tail calls from compiled Lua, so that an error names the line of the script's call.
 
-``return f(x)`` ends the calling function before ``f`` begins, and its line is lost. Functions of Redis are
-in C, which a script calls without this loss; the ones here are in Lua.
+A tail call ``return f(x)`` drops the caller's frame before ``f`` starts, and with it the line number. In
+Redis the API functions are written in C, and calling them keeps the frame. Sadik's are written in Lua.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _LENGTH: Final = struct.Struct("<Q")
 
 
 def without_tail_calls(compiled: bytes) -> bytes:
-    """Compiled Lua of ``string.dump`` with calls in the place of tail calls. Another format is left alone."""
+    """Replace the tail calls in the output of ``string.dump`` with calls. Other formats are unchanged."""
     if not compiled.startswith(_HEADER):
         return compiled
     code = bytearray(compiled)
@@ -38,7 +38,7 @@ def without_tail_calls(compiled: bytes) -> bytes:
 
 
 def _rewrite_function(code: bytearray, at: int) -> int:
-    """Rewrite the function at an offset, and its inner functions. Returns the offset behind it."""
+    """Rewrite the function at offset ``at``, and its inner functions. Returns the offset after it."""
     # Skip the function's name, its two line numbers, and four fields of one byte.
     at = _skip_string(code, at) + 12
     (count,) = _INTEGER.unpack_from(code, at)
@@ -72,7 +72,7 @@ def _change_instructions(code: bytearray, first: int, stop: int) -> None:
     while number >= 0:
         (instruction,) = _INTEGER.unpack_from(code, first + 4 * number)
         if not instruction >> 14 & 0x1FF:
-            # The next word is no instruction, but says where the items of a long list go.
+            # The next word is not an instruction, but the operand of SETLIST for a long list.
             changed[number + 1] = heads[number + 1]
         number = opcodes.find(_SET_LIST, number + 1)
     code[first:stop:4] = changed

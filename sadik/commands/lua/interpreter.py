@@ -2,9 +2,9 @@
 
 It runs Lua 5.1, as Redis does, and needs the package ``lupa`` (``sadik[lua]``).
 
-The Lua files beside this one define the rights of scripts. Python keeps no value of a script, and gives
-it only text and numbers. A Lua table that Python holds would take memory in Lua, and a script could escape
-through a Python object.
+The Lua files in this directory define what scripts may do. Python keeps no reference to a script's values,
+and passes it only strings and numbers. A Lua table that Python holds would keep using Lua memory, and a
+script could escape the sandbox through a Python object.
 
 This module is compiled (``interpreter.pxd``).
 """
@@ -32,7 +32,7 @@ class Host(Protocol):
     """The callbacks by which a running script uses the node."""
 
     def call(self, protocol: int, words: list[bytes]) -> Reply:
-        """The reply of a command in the protocol 2 or 3. An exception ends the script."""
+        """Run a command and return its reply for RESP2 or RESP3. An exception ends the script."""
 
     def may(self, words: Sequence[bytes]) -> bool | None:
         """Whether the script's user may run a command. None if there is no such command."""
@@ -50,11 +50,11 @@ LIBRARIES: Final = ("bit", "cjson", "struct", "cmsgpack")
 """The Lua libraries in the order of loading. Each can use those before it."""
 
 _RESERVE_BYTES: Final = 8 << 20
-"""Room for garbage beyond a script's limit, because Lua does not collect garbage at once."""
+"""Headroom for garbage beyond a script's limit, because Lua does not collect garbage immediately."""
 _SLACK_BYTES: Final = 1 << 19
-"""The limit of memory is set anew only if it is further than this from the wanted one."""
+"""Lua's memory limit is updated only if it differs from the desired one by more than this."""
 _STACK_WORDS_MAX: Final = 1000
-"""Keys and arguments that Lua gets on its stack. More come in two tables, which take longer to make."""
+"""The most keys and arguments passed on Lua's stack. More go in two tables, which is slower."""
 _DIRECT_MAX: Final = 16
 """The most words of a command, and items of a reply, that pass between Lua and Python one by one."""
 _LONG_BYTES: Final = 65536
@@ -62,7 +62,7 @@ _LONG_BYTES: Final = 65536
 _WHOLE_MIN: Final = -(1 << 53)
 _WHOLE_MAX: Final = 1 << 53
 _AS_IS, _OK, _RESP, _ENDED, _ITEMS, _UNUSUAL = range(6)
-"""The forms in which Lua gets the reply of a command, and gives that of a script."""
+"""Tags for the form of a reply that passes between Python and Lua, in either direction."""
 _LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 
 
@@ -71,8 +71,8 @@ class Interpreter:
 
     Args:
         version: The version of Redis that scripts see.
-        time_ms_max: Processor time of one run.
-        bytes_max: Memory of one run.
+        time_ms_max: The CPU time limit of one run.
+        bytes_max: The memory limit of one run.
         now_ns: Gives the monotonic time.
 
     Raises:
@@ -194,7 +194,7 @@ class Interpreter:
         return (reply, False) if form == _AS_IS else (from_resp(reply), form == _ENDED)
 
     def overtime(self) -> str | None:
-        """The error of the present run if its time is over."""
+        """The timeout error if the current run has exceeded its time, or None."""
         self._make_room(0)
         return self._too_long if self._is_late() else None
 
@@ -206,7 +206,7 @@ class Interpreter:
     def _make_room(self, size: int) -> None:
         """Allow Lua the memory of one run and ``size`` more bytes, beyond its present use.
 
-        A value that Python hands to Lua must find room. Otherwise the error would end the process.
+        Call this before passing a value to Lua: an allocation failure at that point would abort the process.
         """
         used = self._memory_used(True)
         wanted = used + size + self._bytes_max + _RESERVE_BYTES
@@ -217,7 +217,7 @@ class Interpreter:
     # Callbacks of Lua. No exception may reach Lua, because a script could catch it and reach Python objects.
 
     def _call(self, *words: object) -> object:
-        """Run a command for Lua. Returns a simple reply alone, and any other as value, form and items."""
+        """Run a command for Lua. Returns a simple reply as it is, and others as (value, form, items)."""
         try:
             texts = _texts(words)
             if texts is None:
@@ -296,7 +296,10 @@ class Interpreter:
 
 
 def _texts(words: tuple[object, ...]) -> list[bytes] | None:
-    """The words of a command; None unless all are strings and whole numbers. Lua writes numbers slowly."""
+    """Convert a command's arguments to bytes; None unless all are strings or integers.
+
+    Python formats the integers, because Lua does that slowly.
+    """
     texts: list[Any] = list(words)
     for at in range(len(texts)):
         word = texts[at]

@@ -10,8 +10,8 @@ NO_WRITES: Final = b"no-writes"
 FLAGS: Final = frozenset({NO_WRITES, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
 """The script flags of Redis 7.2.
 
-Only ``no-writes`` has an effect in Sadik. The others lift refusals that Sadik does not have, or keep a script
-from a Redis cluster.
+Only ``no-writes`` has an effect in Sadik. The others lift restrictions that Sadik does not have, or forbid
+running the script in a Redis Cluster.
 """
 
 _MARK: Final = b"#!"
@@ -31,16 +31,16 @@ def flags_of(source: bytes) -> frozenset[bytes] | None:
     language, *options = line.split()
     if language != b"#!lua":
         raise CommandError(f"ERR Unexpected engine in script shebang: {language.decode('latin-1')}")
-    found: list[bytes] = []
+    requested: list[bytes] = []
     for option in options:
         name, _, flags = option.partition(b"=")
         if name != b"flags" or b"=" not in option:
             raise CommandError(f"ERR Unknown lua shebang option: {option.decode('latin-1')}")
-        found += flags.split(b",") if flags else []
-    for flag in found:
+        requested += flags.split(b",") if flags else []
+    for flag in requested:
         if flag not in FLAGS:
             raise CommandError(f"ERR Unexpected flag in script shebang: {flag.decode('latin-1')}")
-    return frozenset(found)
+    return frozenset(requested)
 
 
 def body_of(source: bytes) -> bytes:

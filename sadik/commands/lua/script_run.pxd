@@ -39,10 +39,12 @@ cdef class ScriptRun:
     cdef dict _deferred_deletes, _last_replies
     cdef bint _read_only
 
-    @cython.locals(call=Call, job=Job, transaction=Transaction, interpreter=Interpreter, mark=Py_ssize_t)
+    @cython.locals(call=Call, job=Job, transaction=Transaction, interpreter=Interpreter, savepoint=Py_ssize_t)
     cpdef reply(self, name, arguments)
-    @cython.locals(call=Call, session=Session, own=Job, command=Command, transaction=Transaction, blanks=Py_ssize_t)
+    @cython.locals(
+        call=Call, session=Session, nested=Job, command=Command, transaction=Transaction, blanks=Py_ssize_t
+    )
     cpdef call(self, protocol, list words)
     @cython.locals(transaction=Transaction)
     cdef _check_size(self)
-    cdef _call_keyless(self, Job own)
+    cdef _call_keyless(self, Job nested)

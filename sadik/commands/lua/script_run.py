@@ -1,7 +1,7 @@
-"""One run of a script. Its commands are handlers on the transaction of the script's own command.
+"""One run of a Lua script. ``redis.call`` invokes handlers in the transaction of the EVAL itself.
 
-A script writes everything or nothing. Like any command it runs again if other replicas know more than this
-node, and only the last run counts.
+A script is atomic: it writes everything or nothing. Like any command, it is rerun if other replicas have
+newer data than this node, and only the last run counts.
 
 This module is compiled (``script_run.pxd``).
 """
@@ -42,24 +42,24 @@ _REFUSALS: Final = {
 }
 """The errors that Redis words differently in scripts, by the beginning of the usual error."""
 _LISTING_COMMANDS: Final = frozenset({"dbsize", "keys", "randomkey", "scan"})
-"""Commands that ask all nodes. A run ends at such a command, and the next run gets the reply."""
+"""Commands that query all nodes. Such a command aborts the run, and the rerun gets its reply."""
 _DELETES: Final = frozenset({"del", "unlink"})
 """Commands that may change keys of any partition, because scripts clear namespaces with them."""
 _SESSION_COMMANDS: Final = frozenset({"reset", "sadik.quorum", "sadik.use", "select"})
 _LINES_MAX: Final = 16
-"""Lines for the log that wait for the end of a run."""
+"""The most log lines that are buffered until the end of a run."""
 _ASKS_BEFORE_GUESSING: Final = 2
 """After this many round trips to replicas, a script's runs guess missing values (``ScriptRun._guess``)."""
 
 
 class Confinement:
-    """Keeps a script or a transaction to the keys that can change in one commit.
+    """Restricts a script or an EXEC to keys that can change in one commit (``commit_group``).
 
-    In an exact bucket this holds for reads, too. Only the records of one partition are sure to stay as the
-    script has seen them.
+    In a strongly consistent bucket this applies to reads too, because only the records of one partition are
+    sure to stay as the script has seen them.
 
     Args:
-        home: One of these keys. None leaves the choice to the first key that is claimed.
+        home: A key of the permitted group. With None, the first key that is claimed determines the group.
     """
 
     def __init__(self, call: Call, home: bytes | None) -> None:
@@ -72,7 +72,7 @@ class Confinement:
         self._outer: Callable[[bytes], None] | None = None
 
     def begin(self) -> None:
-        """Check each key from now on, if reads are confined."""
+        """Start checking every key that the transaction opens, if reads are restricted too."""
         self._outer = self._call.transaction.on_key
         if not self.is_free and self._call.replication.is_linearizable and self._outer is None:
             self._call.transaction.on_key = self.claim
@@ -86,7 +86,7 @@ class Confinement:
         Raises:
             CommandError: The key cannot change in one commit with the other keys.
             NeedsNode: Another node coordinates the key.
-            NeedsAnswer: The bucket must get one coordinator first.
+            NeedsAnswer: The bucket must first switch to a single coordinator.
         """
         call = self._call
         if self._first is None:
@@ -107,7 +107,7 @@ class Confinement:
             raise cross_slot_error(call, "the keys of a script")
 
     def takes(self, keys: list[bytes]) -> bool:
-        """True if some keys may be written, so the caller need not call ``claim``."""
+        """A fast check: True if ``keys`` may be written without calling ``claim``."""
         if self._first is None:
             return False
         return (self.is_free and not self._is_undecided) or (len(keys) == 1 and keys[0] == self._first)
@@ -141,7 +141,7 @@ class ScriptRun:
         self._later: list[list[bytes]] = []
         self._questions: set[Hashable] = set()
         self._kept_bytes = 0
-        # Keys that KEYS or SCAN has named. They exist, so a delete need not read them.
+        # Keys that KEYS, SCAN or RANDOMKEY has returned. They exist, so a delete need not read them.
         self._listed: set[bytes] = set()
         self._deferred_deletes: dict[Record, None] = {}
         self._last_replies: dict[tuple[str, int], Reply] = {}
@@ -156,7 +156,7 @@ class ScriptRun:
         interpreter = self._scripts.interpreter
         for key in () if self._confinement.is_free else self._keys:
             self._confinement.claim(key)
-        mark = len(transaction.log)
+        savepoint = len(transaction.log)
         job.begun_ms = job.begun_ms or call.now_ms
         transaction.on_progress = self._check_progress
         self._confinement.begin()
@@ -174,7 +174,7 @@ class ScriptRun:
                 call.server.node.limit_hits.note("script_time" if is_late else "script_memory")
             raise CommandError(reply.value)
         if self._deferred_deletes:
-            transaction.undo(mark, self._deferred_deletes)
+            transaction.undo(savepoint, self._deferred_deletes)
             self._later.insert(0, [b"DEL"] + [record.key for record in self._deferred_deletes])
         if self._later:
             job.later = (job.later or []) + self._later
@@ -208,15 +208,15 @@ class ScriptRun:
     def call(self, protocol: int, words: list[bytes]) -> Reply:
         call, session = self._call, self._session
         session.protocol = protocol
-        own = self._admission.admit(session, self._admission.find(words), words, False, False)
-        command = own.command
+        nested = self._admission.admit(session, self._admission.find(words), words, False, False)
+        command = nested.command
         if command is None:
-            assert isinstance(own.reply, Failure), "a script queues no command"
-            text = own.reply.value
+            assert isinstance(nested.reply, Failure), "a script queues no command"
+            text = nested.reply.value
             for start, other in _REFUSALS.items():
                 if text.startswith(start):
                     return other
-            return own.reply
+            return nested.reply
         if command.writes and self._read_only:
             return _READ_ONLY
         if not command.is_for_scripts:
@@ -224,20 +224,20 @@ class ScriptRun:
         if call.job.calls is not None and "admin" not in command.flags:
             note_call(call.job.calls, words)
         if not command.uses_data:
-            return self._call_keyless(own)
+            return self._call_keyless(nested)
         transaction = call.transaction
-        if own.writes and not self._confinement.takes(own.keys):
-            if command.name in _DELETES and not all(map(self._confinement.is_home, own.keys)):
-                return self._delete(own.keys)
+        if nested.writes and not self._confinement.takes(nested.keys):
+            if command.name in _DELETES and not all(map(self._confinement.is_home, nested.keys)):
+                return self._delete(nested.keys)
             try:
-                for key in own.keys if command.moves else own.written:
+                for key in nested.keys if command.moves else nested.written:
                     self._confinement.claim(key)
             except CommandError as failure:
                 return refusal(failure)
         blanks = transaction.blanks
-        reply = run_command(call.server, call.pipeline, session, transaction, call.job, own)
+        reply = run_command(call.server, call.pipeline, session, transaction, call.job, nested)
         self._check_size()
-        if transaction.copies.asks >= _ASKS_BEFORE_GUESSING and not own.writes:
+        if transaction.copies.asks >= _ASKS_BEFORE_GUESSING and not nested.writes:
             return self._guess((command.name, protocol), reply, transaction.blanks > blanks)
         return reply
 
@@ -253,7 +253,7 @@ class ScriptRun:
             self._write_lines()
 
     def _write_lines(self) -> None:
-        """Log the buffered lines. A run on unconfirmed data drops them, and the next run logs them."""
+        """Log the buffered lines. A run on data that is not yet validated drops them and forces a rerun."""
         transaction, lines, self._lines = self._call.transaction, self._lines, []
         if transaction.unasked or transaction.uncompared:
             transaction.is_guessed = True
@@ -266,42 +266,42 @@ class ScriptRun:
 
     # Commands.
 
-    def _call_keyless(self, own: Job) -> Reply:
-        call, name = self._call, own.command.name
+    def _call_keyless(self, nested: Job) -> Reply:
+        call, name = self._call, nested.command.name
         if name in _LISTING_COMMANDS:
-            run = partial(call.server.executor.execute, self._session, [own.arguments], is_part=True)
-            question = self._session.protocol, *own.arguments
-            (reply,) = call.fetched(question, run)
-            if question not in self._questions:
-                self._questions.add(question)
-                self._check_kept([own.arguments, reply])
-            found = unwrapped(reply)
-            if isinstance(found, list | bytes):
+            run = partial(call.server.executor.execute, self._session, [nested.arguments], is_part=True)
+            request_key = self._session.protocol, *nested.arguments
+            (reply,) = call.fetched(request_key, run)
+            if request_key not in self._questions:
+                self._questions.add(request_key)
+                self._check_kept([nested.arguments, reply])
+            listed = unwrapped(reply)
+            if isinstance(listed, list | bytes):
                 # The reply of SCAN begins with its cursor.
                 self._listed.update(
-                    [found] if isinstance(found, bytes) else found[1] if name == "scan" else found
+                    [listed] if isinstance(listed, bytes) else listed[1] if name == "scan" else listed
                 )
             return reply
         if name in PUBLISHES:
             try:
-                check_message(call.server, own.arguments)
+                check_message(call.server, nested.arguments)
             except CommandError as error:
                 return refusal(error)
-            self._check_kept(own.arguments)
-            self._later.append(own.arguments)
-            channel, bucket = own.arguments[1], self._session.bucket
+            self._check_kept(nested.arguments)
+            self._later.append(nested.arguments)
+            channel, bucket = nested.arguments[1], self._session.bucket
             return call.server.pubsub.count_receivers(channel, bucket, is_sharded=name == "spublish")
         if name == "time":
             seconds, rest_ms = divmod(call.job.begun_ms, 1000)
             return [b"%d" % seconds, b"%d" % (rest_ms * 1000)]
-        if own.command.handler is None or name in _SESSION_COMMANDS:
+        if nested.command.handler is None or name in _SESSION_COMMANDS:
             return _NOT_ALLOWED
-        return call.server.executor.run_keyless(self._session, own)
+        return call.server.executor.run_keyless(self._session, nested)
 
     def _delete(self, keys: Sequence[bytes]) -> Reply:
         """Run a DEL with keys outside the script's commit. Those keys are deleted after the commit."""
         transaction, count = self._call.transaction, 0
-        mark, on_key = len(transaction.log), transaction.on_key
+        savepoint, on_key = len(transaction.log), transaction.on_key
         try:
             for key in keys:
                 is_listed = key in self._listed and not self._confinement.is_home(key)
@@ -315,22 +315,25 @@ class ScriptRun:
         except Misrouted:
             raise
         except SadikError as failure:
-            transaction.undo(mark)
+            transaction.undo(savepoint)
             self._deferred_deletes = {record: None for record in self._deferred_deletes if record.changed}
             return refusal(failure)
         finally:
             transaction.on_key = on_key
         if (events := self._call.job.events) is not None:
             events.of_run += [
-                (one.key, "del") for one in transaction.log[mark:] if one not in self._deferred_deletes
+                (record.key, "del")
+                for record in transaction.log[savepoint:]
+                if record not in self._deferred_deletes
             ]
         return count
 
     def _guess(self, command: tuple[str, int], reply: Reply, is_blank: bool) -> Reply:
-        """Guess the reply of a read that has found nothing locally: the last reply of the same command.
+        """Guess the reply of a read that found nothing locally: reuse the last reply of the same command.
 
-        Many scripts fail on a missing value, and each run would find only one more key to ask for. The next
-        value of a loop tends to look like the last one, so the loop goes on.
+        Many scripts fail on a missing value, so each rerun would discover only one more key to fetch from the
+        replicas. The next value in a loop tends to resemble the last one, so a guess lets the loop continue
+        and reveal all its keys. A run that has guessed is never committed.
         """
         if not is_blank:
             self._last_replies[command] = reply

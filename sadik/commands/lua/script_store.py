@@ -1,4 +1,4 @@
-"""The scripts that a node knows, by their names. The name of a script is the SHA-1 of its text.
+"""The script cache of a node. The *name* of a script is the SHA-1 of its source.
 
 This module is compiled (``script_store.pxd``).
 """
@@ -18,7 +18,7 @@ from sadik.config import GIB, MIB, RespConfig
 from sadik.node.data.memory import MemoryLimit
 
 SCRIPTS_MAX: Final = 10_000
-"""The most scripts that a node keeps. It forgets the least recently used one first."""
+"""The most scripts that a node caches. The least recently used one is evicted first."""
 SCRIPT_BYTES_MAX: Final = 1 << 20
 SCRIPTS_BYTES_MAX: Final = 64 << 20
 """Bytes of all scripts together. The latest script stays, whatever its size."""
@@ -77,7 +77,7 @@ class ScriptStore:
         return self._limits.request_bytes_max + 4 * self.bytes_max()
 
     def follow_memory(self) -> None:
-        """Give the next scripts a limit that fits the node's free memory."""
+        """Adapt the memory limit of future scripts to the node's free memory."""
         if self._interpreter is not None:
             self._interpreter.limit_memory(self.bytes_max())
 
@@ -118,13 +118,13 @@ class ScriptStore:
         return self._sources.get(name.lower())
 
     async def find(self, name: bytes) -> bytes | None:
-        """The text of a script, or None if no node knows it. This node keeps a script of another node."""
+        """The source of a script, fetched from other nodes and cached if needed. None if none has it."""
         name = name.lower()
         if name in self._sources:
             return self._sources[name]
         replies = await self._ask_others(b"SCRIPT", b"SHOW", name)
-        found = next((unwrapped(reply) for reply in replies if not isinstance(reply, Failure)), None)
-        return None if found is None else self._sources[self.load(found)]
+        source = next((unwrapped(reply) for reply in replies if not isinstance(reply, Failure)), None)
+        return None if source is None else self._sources[self.load(source)]
 
     async def forget(self, *, everywhere: bool) -> None:
         """Forget all scripts. With ``everywhere``, all nodes that are up forget theirs, too."""

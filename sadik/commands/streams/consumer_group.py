@@ -1,4 +1,8 @@
-"""A consumer group as a handler sees it: its progress, its consumers and its pending entries.
+"""A handler's view of a consumer group: its progress, its consumers and its pending entries (PEL).
+
+A *series* is the entries that one node adds in a row, identified by a *tag*. A *gap* is a range of ids below
+the group's cursor in which a series may have undelivered entries, because they were replicated late.
+``features/collections/stream_records.py`` defines the records.
 
 This module is compiled (``consumer_group.pxd``).
 """
@@ -31,7 +35,7 @@ from sadik.kernels import typed, versions
 from sadik.node.data.records import Record
 
 REFERENCE_OPTIONS: Final = (b"KEEPREF", b"DELREF", b"ACKED")
-"""A removal leaves the pending entries of groups, removes them too, or spares what a group needs."""
+"""How a removal treats groups: keep their pending entries, delete those too, or skip needed entries."""
 SEEN_STEP_MS: Final = 5000
 """The record of an idle consumer is written at most once in this time, so most polls only read."""
 
@@ -40,7 +44,7 @@ class ConsumerGroup:
     """One consumer group of an existing stream.
 
     Attributes:
-        prefix: Begins the names of the group's consumers, gaps and pending entries.
+        prefix: The name prefix of the records for the group's consumers, gaps and pending entries.
     """
 
     def __init__(self, call: Call, owner: Record, name: bytes) -> None:
@@ -52,7 +56,7 @@ class ConsumerGroup:
 
     @property
     def members(self) -> kernel.CollectionIndex:
-        """The stream with all changes so far. Each use may move the ranks."""
+        """The stream including all changes so far. Ranks from an earlier access may be out of date."""
         collection = self.call.transaction.members(self.owner, typed.STREAM)
         assert collection is not None, "the stream exists"
         return collection
@@ -83,7 +87,7 @@ class ConsumerGroup:
         name = records.GROUPS + self.name
         values = {self.members.get(name) or b""}
         if self.call.transaction.asks and (stored := self.record(name).stored):
-            values.update([one.payload for one in versions.siblings(stored, self.owner.bottom, 0)])
+            values.update([sibling.payload for sibling in versions.siblings(stored, self.owner.bottom, 0)])
         if len(values) == 1:
             return GroupProgress(*records.numbers_in(values.pop()))
         progress = records.merged_progress(sorted(values))
@@ -108,7 +112,7 @@ class ConsumerGroup:
             self.record(name).put(value)
 
     def has_all_of(self, gap: EntryGap) -> bool:
-        """True if no entry of a gap can still be on its way to this node."""
+        """True if no entry of the gap can still be in flight to this node."""
         series, written_ms = self.series.get(gap.tag), gap.written_ms
         if series is not None and gap.high <= series.last:
             if series.actor == self.owner.dot_source.actor and not self.owner.is_foreign:
@@ -121,7 +125,7 @@ class ConsumerGroup:
         self.record(gap.name_in(self.prefix)).put(value)
 
     def note_missing(self, gap: EntryGap) -> None:
-        """Remember entries that this node lacks, unless they must have been deleted."""
+        """Record a gap for entries that this node lacks, unless they must have been deleted."""
         if gap.low < gap.high and not self.has_all_of(gap):
             self.store_gap(gap)
 
@@ -131,7 +135,7 @@ class ConsumerGroup:
         return self.prefix + records.CONSUMERS + consumer
 
     def touch(self, consumer: bytes, is_active: bool) -> None:
-        """Make a consumer, or note that it was seen. An active one has got entries."""
+        """Create a consumer or update its seen time. ``is_active`` means that it has received entries."""
         name, now_ms = self.consumer_name(consumer), self.call.now_ms
         value = self.members.get(name)
         seen_ms, active_ms = (0, -1) if value is None else records.numbers_in(value)
@@ -147,36 +151,36 @@ class ConsumerGroup:
         return records.ranks_of_ids(self.members, low, high, by)
 
     def pending_at(self, first: int, stop: int) -> Iterator[PendingEntry]:
-        """The pending entries of some ranks. The caller must not write before it has read them."""
+        """Yield the pending entries in a range of ranks. The caller must consume them before it writes."""
         for name, value in records.elements_at(self.members, first, stop):
             yield records.pending_in(name[len(self.prefix) :], value)
 
     def pending_with(self, number: int) -> list[PendingEntry]:
-        """The pending entries with an id. After a split there may be several."""
+        """The pending entries with an id. After a network partition there may be several."""
         first, stop = self.pending_ranks(number, number)
         return [
             records.pending_in(name[len(self.prefix) :], value)
             for name, value in self.members.entries(first, stop)
         ]
 
-    def put_pending(self, one: PendingEntry) -> None:
-        value = one.encode()
-        for name in one.names_in(self.prefix):
+    def put_pending(self, pending: PendingEntry) -> None:
+        value = pending.encode()
+        for name in pending.names_in(self.prefix):
             self.record(name).put(value)
 
-    def assign(self, one: PendingEntry) -> None:
+    def assign(self, pending: PendingEntry) -> None:
         """Give an entry to a consumer, and take it from all others."""
-        for other in self.pending_with(records.id_in(one.entry)):
-            if other.entry == one.entry and other.consumer != one.consumer:
+        for other in self.pending_with(records.id_in(pending.entry)):
+            if other.entry == pending.entry and other.consumer != pending.consumer:
                 self.remove_pending(other)
-        self.put_pending(one)
+        self.put_pending(pending)
 
-    def remove_pending(self, one: PendingEntry) -> None:
-        for name in one.names_in(self.prefix):
+    def remove_pending(self, pending: PendingEntry) -> None:
+        for name in pending.names_in(self.prefix):
             self.record(name).delete()
 
     def release(self, one: PendingEntry) -> None:
-        """Remove a pending entry. If the entry only looks deleted, it is delivered when it arrives."""
+        """Remove a pending entry. If its entry has not been replicated here, record a gap to redeliver it."""
         entry, tag = one.entry, records.tag_in(one.entry)
         if tag >= 0 and entry not in self.members and not self.record(entry).stored:
             ends = records.predecessor_in(entry), records.id_in(entry)
@@ -184,8 +188,8 @@ class ConsumerGroup:
         self.remove_pending(one)
 
     def release_all(self, number: int) -> None:
-        for one in self.pending_with(number):
-            self.release(one)
+        for pending in self.pending_with(number):
+            self.release(pending)
 
     def needs(self, number: int) -> bool:
         """Whether an entry with this id is pending, or not delivered yet."""
@@ -197,46 +201,46 @@ class ConsumerGroup:
         return any(gap.low < number <= gap.high and gap.tag in tags for gap in self.gaps)
 
     def acknowledge(self, number: int) -> bool:
-        """Take one XACK of an id; False if the id is not pending.
+        """Apply one XACK of an id. Returns False if the id is not pending.
 
-        Two sides of a split may give one id to different entries. Each of them needs an XACK of its own.
+        The two sides of a network partition may assign one id to different entries. Each needs its own XACK.
         """
-        found = self.pending_with(number)
-        waiting = [one for one in found if not one.is_acknowledged]
-        if len({one.consumer for one in found}) == 1:
-            found = found[:1]
-        elif len({one.entry for one in waiting}) > 1:
+        with_id = self.pending_with(number)
+        unacknowledged = [pending for pending in with_id if not pending.is_acknowledged]
+        if len({pending.consumer for pending in with_id}) == 1:
+            with_id = with_id[:1]
+        elif len({pending.entry for pending in unacknowledged}) > 1:
             # XACK does not name its consumer, so all entries stay until the last XACK.
-            for one in waiting:
-                if one.entry == waiting[0].entry:
+            for one in unacknowledged:
+                if one.entry == unacknowledged[0].entry:
                     self.put_pending(msgspec.structs.replace(one, is_acknowledged=1))
             return True
-        for one in found:
+        for one in with_id:
             self.release(one)
-        return bool(found)
+        return bool(with_id)
 
 
-def find_group(call: Call, owner: Record, name: bytes) -> ConsumerGroup | None:
+def find_group(call: Call, key_record: Record, name: bytes) -> ConsumerGroup | None:
     """A group of a key. Raises ``WrongType`` if the key is no stream."""
-    collection = call.transaction.members(owner, typed.STREAM)
+    collection = call.transaction.members(key_record, typed.STREAM)
     return (
         None
         if collection is None or records.GROUPS + name not in collection
-        else ConsumerGroup(call, owner, name)
+        else ConsumerGroup(call, key_record, name)
     )
 
 
-def require_group(call: Call, owner: Record, name: bytes, where: str = "") -> ConsumerGroup:
-    if (group := find_group(call, owner, name)) is None:
-        key = as_text(owner.key)
+def require_group(call: Call, key_record: Record, name: bytes, where: str = "") -> ConsumerGroup:
+    if (group := find_group(call, key_record, name)) is None:
+        key = as_text(key_record.key)
         raise CommandError(f"NOGROUP No such key '{key}' or consumer group '{as_text(name)}'{where}")
     return group
 
 
 def groups_in(call: Call, collection: kernel.CollectionIndex) -> list[ConsumerGroup]:
     """The groups of the command's key."""
-    found = records.elements_under(collection, records.GROUPS)
-    return [ConsumerGroup(call, call.record, name) for name, _ in found]
+    group_records = records.elements_under(collection, records.GROUPS)
+    return [ConsumerGroup(call, call.record, name) for name, _ in group_records]
 
 
 def group_row(
@@ -248,7 +252,7 @@ def group_row(
     since: str = "5.0.0",
     combine: Callable[[Sequence[Reply]], Reply] = sum_of_parts,
 ) -> Command:
-    """The row of a group command. One node runs its writes, even in a bucket with ``updates=anywhere``."""
+    """The table row of a group command. Its writes run on one node, even with ``updates=anywhere``."""
     at = 2 if "|" in name else 1
     return Command(
         *(name, arity, tuple(flags.split()), at, at, 1, "stream", since, summary, handler),

@@ -1,11 +1,11 @@
 """Streams: entries in the order of their ids. The modules ``group_*.py`` have the consumer groups.
 
-An entry is a record of its own (``features/collections/stream_records.py``). Its name begins with its id, and
-also tells its writer. So two sides of a split may give one id to two entries, and both entries stay. The
-value is the encoded array of the fields.
+Each entry is a separate record (``features/collections/stream_records.py``). Its name begins with its id, and
+also identifies its writer. So if the two sides of a network partition assign the same id to two entries, both
+survive. The value is the RESP array of the fields.
 
-A stream whose newest entry is deleted gets a record with an empty name, which holds that entry's id. So the
-stream still exists, and its ids go on rising.
+When a stream's newest entry is deleted, a record with an empty name keeps that entry's id. The stream
+therefore still exists, and its ids keep increasing.
 
 This module is compiled (``entries.pxd``).
 """
@@ -107,7 +107,7 @@ def _name_above(number: int) -> bytes:
 
 
 def _first_rank(stream: OrderedCollection) -> int:
-    """The rank of the oldest entry. The state records stand before it."""
+    """The rank of the oldest entry. The state records sort before it."""
     return 0 if stream.members is None else stream.members.by_name(FIRST_ENTRY, None)[0]
 
 
@@ -130,7 +130,7 @@ def last_id_record(number: int) -> Entry:
 
 
 def _own_id(call: Call, name: bytes) -> bytes:
-    """Move a new id into this node's range of sequence numbers, if another node may be giving ids, too.
+    """Move a new id into this node's range of sequence numbers, if another node may assign ids too.
 
     XACK and XDEL name an entry by its id alone, so two entries should not share one.
     """
@@ -138,7 +138,7 @@ def _own_id(call: Call, name: bytes) -> bytes:
     view, properties = services.batches.view, call.transaction.bucket.properties
     if all(view.up) and not (services.health.troubled or has_several_coordinators(properties)):
         return name
-    # The ranges go to the nodes in turn. The first one is left to a coordinator that suspects nothing.
+    # Ranges are assigned round-robin. The first is reserved for a coordinator that sees a healthy cluster.
     number = int.from_bytes(name[8:ID_BYTES]) // _SEQUENCES_OF_NODE
     steps = (view.me + 1 - number) % (len(view.up) + 1)
     sequence = (number + steps) * _SEQUENCES_OF_NODE
@@ -146,7 +146,7 @@ def _own_id(call: Call, name: bytes) -> bytes:
 
 
 def _new_name(wanted: bytes, last: bytes, now_ms: int, mark: int) -> bytes:
-    """The name of an entry that follows the name ``last``. ``wanted`` is the id as XADD has it."""
+    """The name of the entry that follows the name ``last``. ``wanted`` is the id argument of XADD."""
     time_ms, sequence = _number_at(last, 0), _number_at(last, 8)
     if wanted == b"*" and now_ms > time_ms:
         return resp.stream_name(now_ms, 0, mark)
@@ -170,13 +170,13 @@ def _new_name(wanted: bytes, last: bytes, now_ms: int, mark: int) -> bytes:
 
 
 class Trim:
-    """The options of XADD and XTRIM. Trimming is exact, also with ``~``.
+    """The options of XADD and XTRIM. Trimming is never approximate, even with ``~``.
 
     Attributes:
         by: ``MAXLEN``, ``MINID``, or empty for no trimming.
         references: One of ``REFERENCE_OPTIONS``, or empty.
         limit: The most entries to remove; 0 for all.
-        stop: The position of the first word behind the options.
+        stop: The position of the first argument after the options.
     """
 
     def __init__(self) -> None:
@@ -187,7 +187,7 @@ class Trim:
 
 
 def _parse_trim(words: list[bytes], adds: bool) -> Trim:
-    """The options behind the key of a command."""
+    """Parse the options that follow the key of XADD (``adds``) or XTRIM."""
     trim, is_rough, has_limit, at = Trim(), False, False, 2
     while at < len(words) and not (adds and words[at] == b"*"):
         word, has_more = option_word(words[at]), at + 1 < len(words)
@@ -324,12 +324,12 @@ def delete_ids(call: Call, numbers: list[int]) -> int:
     collection = stream.members
     assert collection is not None
     spans = [ranks_of_ids(collection, number, number) for number in sorted(set(numbers))]
-    found = [entry for first, stop in spans for entry in collection.entries(first, stop)]
-    greatest = records.id_in(found[-1][0]) if found else 0
+    doomed = [entry for first, stop in spans for entry in collection.entries(first, stop)]
+    greatest = records.id_in(doomed[-1][0]) if doomed else 0
     if greatest > records.number_under(collection, records.MAX_DELETED):
         put_number(call, records.MAX_DELETED, greatest)
-    _remove(stream, found)
-    return len(found)
+    _remove(stream, doomed)
+    return len(doomed)
 
 
 def place_records(call: Call) -> Reply:
@@ -392,12 +392,12 @@ def _range(
     first, stop = ranks_of_ids(collection, low, high)
     if count is not None:
         first, stop = (max(first, stop - count), stop) if reverse else (first, min(stop, first + count))
-    found = collection.entries(first, stop)
+    selected = collection.entries(first, stop)
     if reverse:
-        found.reverse()
-    if not found:
+        selected.reverse()
+    if not selected:
         return []
-    return Encoded(resp.array([b"*2\r\n" + resp.bulk(_text_in(name)) + value for name, value in found]))
+    return Encoded(resp.array([b"*2\r\n" + resp.bulk(_text_in(name)) + value for name, value in selected]))
 
 
 def entry_reply(name: bytes, value: bytes) -> Reply:
@@ -406,7 +406,7 @@ def entry_reply(name: bytes, value: bytes) -> Reply:
 
 
 class StreamRead(msgspec.Struct, frozen=True, gc=False):
-    """The arguments of XREAD and XREADGROUP. Each key has the id behind which its entries begin."""
+    """The arguments of XREAD and XREADGROUP. ``after`` pairs each key with the id to read after."""
 
     after: list[tuple[bytes, bytes]]
     count_max: int | None
@@ -417,15 +417,15 @@ class StreamRead(msgspec.Struct, frozen=True, gc=False):
 
 
 def _read_options(arguments: Sequence[bytes]) -> tuple[dict[bytes, int], int]:
-    """The position behind the word of each option, and the position behind all options."""
-    found, at = {}, 1
+    """The position of each option's first operand, and the position after all options."""
+    positions, at = {}, 1
     while at < len(arguments):
         word = option_word(arguments[at])
         if word not in _READ_OPTIONS or at + _READ_OPTIONS[word] >= len(arguments):
             break
-        found[word] = at + 1
+        positions[word] = at + 1
         at += 1 + _READ_OPTIONS[word]
-    return found, at
+    return positions, at
 
 
 def parse_read(arguments: Sequence[bytes], has_group: bool = False) -> StreamRead:
@@ -484,7 +484,7 @@ def _parse_after(text: bytes) -> int:
 
 
 def _entries_after(collection: kernel.CollectionIndex | None, text: bytes, count: int | None) -> Reply:
-    """The entries behind an id of XREAD. ``+`` asks for the newest entry."""
+    """The entries after an id of XREAD. ``+`` asks for the newest entry."""
     if text == b"+":
         return [] if collection is None else _range(collection, 0, ID_MAX, 1, True)
     seen = ID_MAX if text == b"$" else _parse_after(text)
@@ -495,12 +495,12 @@ def read(call: Call) -> Reply:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]: newer entries by key."""
     wanted, found = parse_read(call.arguments), []
     check_may_block(call, wanted)
-    # Each stream may come whole once, so only repetitions take room.
-    room, keys = ReplyRoom(call.server.limits.output_bytes_max), set()
+    # Each stream may be returned in full once, so only repeated keys count towards the output limit.
+    limit, keys = ReplyRoom(call.server.limits.output_bytes_max), set()
     for key, text in wanted.after:
         if newer := _entries_after(call.members_of(key, typed.STREAM), text, wanted.count_max):
             if key in keys:
-                room.take(size_of(newer))
+                limit.take(size_of(newer))
             keys.add(key)
             found.append((key, newer))
     return by_key(call, found)
@@ -525,10 +525,10 @@ async def wait_for_entries(call: Call) -> Reply:
 
     found: Sequence[tuple[bytes, Reply]] = await newer(*seen)
     if not found and wanted.block_ms is not None:
-        places = [
+        watched = [
             Watched(call.session.bucket, key, typed.STREAM, _name_above(last)) for key, last in seen.items()
         ]
-        _, found = await call.server.waiting.first(call.session, places, wanted.block_ms / 1000, newer) or (
+        _, found = await call.server.waiting.first(call.session, watched, wanted.block_ms / 1000, newer) or (
             b"",
             [],
         )
@@ -536,7 +536,7 @@ async def wait_for_entries(call: Call) -> Reply:
 
 
 async def _start_id(call: Call, key: bytes, text: bytes) -> int:
-    """The id behind which XREAD begins. ``$`` is the id of the newest entry, and ``+`` the one before."""
+    """The id after which XREAD starts. ``$`` is the id of the newest entry, and ``+`` the id before."""
     if text not in (b"$", b"+"):
         return _parse_after(text)
     newest = await run(call, b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1")

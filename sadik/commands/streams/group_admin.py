@@ -72,7 +72,7 @@ def _syntax_error(call: Call) -> CommandError:
 
 
 def _parse_options(call: Call, creates: bool) -> tuple[bool, int]:
-    """Whether there is MKSTREAM, and the number behind ENTRIESREAD."""
+    """Parse the options: whether MKSTREAM is given, and the operand of ENTRIESREAD (-1 without it)."""
     makes_stream, entries_read, rest = False, -1, iter(call.arguments[5:])
     for option in rest:
         word = option_word(option)
@@ -118,7 +118,7 @@ def set_cursor(call: Call) -> Reply:
 def destroy(call: Call) -> Reply:
     """XGROUP DESTROY key group: 1 if the group existed.
 
-    The group's own record goes last. Otherwise a new group of that name would get old pending entries.
+    The group's own record is deleted last. Otherwise a new group of that name would inherit pending entries.
     """
     collection, group = _stream(call, _NO_STREAM), ConsumerGroup(call, call.record, call.arguments[3])
     first, stop = records.ranks_under(collection, group.prefix)
@@ -145,8 +145,8 @@ def delete_consumer(call: Call) -> Reply:
     """XGROUP DELCONSUMER key group consumer: the number of its pending entries, which go with it."""
     group, consumer = _group(call), call.arguments[4]
     first, stop = group.pending_ranks(consumer=consumer)
-    for one in list(group.pending_at(first, min(stop, first + PART_ELEMENTS))):
-        group.remove_pending(one)
+    for unacknowledged in list(group.pending_at(first, min(stop, first + PART_ELEMENTS))):
+        group.remove_pending(unacknowledged)
     if stop - first > PART_ELEMENTS:
         return Partial(PART_ELEMENTS, call.arguments)
     if group.consumer_name(consumer) in group.members:
@@ -218,12 +218,12 @@ def describe_consumers(call: Call) -> Reply:
     group = _group(call, _NO_KEY)
     return [
         {
-            "name": one.name,
-            "pending": one.pending,
-            "idle": max(0, call.now_ms - one.seen_ms),
-            "inactive": -1 if one.active_ms < 0 else max(0, call.now_ms - one.active_ms),
+            "name": consumer.name,
+            "pending": consumer.pending,
+            "idle": max(0, call.now_ms - consumer.seen_ms),
+            "inactive": -1 if consumer.active_ms < 0 else max(0, call.now_ms - consumer.active_ms),
         }
-        for one in records.consumers_in(group.members, group.prefix)
+        for consumer in records.consumers_in(group.members, group.prefix)
     ]
 
 
@@ -233,7 +233,7 @@ def describe_stream(call: Call) -> Reply:
     if len(words) not in (0, 1, 3) or [*map(option_word, words[:2])] != [b"FULL", b"COUNT"][: len(words)]:
         raise _syntax_error(call)
     counts, (first, stop) = StreamCounts(collection), ranks_of_ids(collection)
-    found: dict[str, Reply] = {
+    info: dict[str, Reply] = {
         "length": counts.length,
         "radix-tree-keys": min(counts.length, 1),
         "radix-tree-nodes": min(counts.length, 1) + 1,
@@ -243,21 +243,21 @@ def describe_stream(call: Call) -> Reply:
         "recorded-first-entry-id": id_text(counts.first_id),
     }
     if not words:
-        found["groups"] = count_of(records.ranks_under(collection, records.GROUPS))
+        info["groups"] = count_of(records.ranks_under(collection, records.GROUPS))
         for field, rank in (("first-entry", first), ("last-entry", stop - 1)):
-            found[field] = entry_reply(*collection.entries(rank, rank + 1)[0]) if counts.length else None
-        return found
+            info[field] = entry_reply(*collection.entries(rank, rank + 1)[0]) if counts.length else None
+        return info
     count = parse_integer(words[2]) if len(words) == 3 else -1
     count = _SHOWN_DEFAULT if count < 0 else count or len(collection)
-    found["entries"] = [entry_reply(*entry) for entry in collection.entries(first, min(stop, first + count))]
-    found["groups"] = [_whole_group(group, counts, count) for group in groups_in(call, collection)]
-    return found
+    info["entries"] = [entry_reply(*entry) for entry in collection.entries(first, min(stop, first + count))]
+    info["groups"] = [_whole_group(group, counts, count) for group in groups_in(call, collection)]
+    return info
 
 
 def _whole_group(group: ConsumerGroup, counts: StreamCounts, count: int) -> Reply:
     def pending(consumer: bytes | None) -> Iterator[tuple[bytes, PendingEntry]]:
-        for one in islice(group.pending_at(*group.pending_ranks(consumer=consumer)), count):
-            yield id_text(id_in(one.entry)), one
+        for delivery in islice(group.pending_at(*group.pending_ranks(consumer=consumer)), count):
+            yield id_text(id_in(delivery.entry)), delivery
 
     consumers: list[Reply] = [
         {
@@ -265,7 +265,10 @@ def _whole_group(group: ConsumerGroup, counts: StreamCounts, count: int) -> Repl
             "seen-time": consumer.seen_ms,
             "active-time": consumer.active_ms,
             "pel-count": consumer.pending,
-            "pending": [[text, one.delivered_ms, one.deliveries] for text, one in pending(consumer.name)],
+            "pending": [
+                [text, delivery.delivered_ms, delivery.deliveries]
+                for text, delivery in pending(consumer.name)
+            ],
         }
         for consumer in records.consumers_in(group.members, group.prefix)
     ]
@@ -273,7 +276,10 @@ def _whole_group(group: ConsumerGroup, counts: StreamCounts, count: int) -> Repl
         "name": group.name,
         **_position(group, counts),
         "pel-count": count_of(group.pending_ranks()),
-        "pending": [[text, one.consumer, one.delivered_ms, one.deliveries] for text, one in pending(None)],
+        "pending": [
+            [text, delivery.consumer, delivery.delivered_ms, delivery.deliveries]
+            for text, delivery in pending(None)
+        ],
         "consumers": consumers,
     }
 

@@ -1,7 +1,9 @@
 """Finds the entries that a consumer group has not delivered, and counts them.
 
-Usually these are the entries above the group's cursor. A *late* entry has reached this node after the cursor
-has passed its id. It lies in a gap (``features/collections/stream_records.py``), and is delivered first.
+Usually these are the entries above the group's cursor (its last delivered id). A *late* entry is one that was
+replicated to this node after the cursor had passed its id. It lies in a *gap*: a range of ids below the
+cursor in which a *series*, the consecutive entries of one node, may be incomplete
+(``features/collections/stream_records.py``). XREADGROUP delivers late entries first.
 
 This module is compiled (``group_cursor.pxd``).
 """
@@ -28,7 +30,7 @@ _SEARCHED_MAX: Final = 64
 
 
 class StreamCounts:
-    """The facts from which Redis computes the counter and the lag of a group."""
+    """The stream metadata from which Redis computes a group's ``entries-read`` and ``lag``."""
 
     def __init__(
         self, collection: kernel.CollectionIndex, series: dict[int, records.EntrySeries] | None = None
@@ -93,24 +95,27 @@ def take_undelivered(group: ConsumerGroup, portion: EntryPortion) -> None:
 
 
 def _stored_gaps(group: ConsumerGroup) -> list[tuple[EntryGap, bool]]:
-    """Some stored gaps. A gap is not current if XGROUP SETID has come after it."""
+    """Up to ``_GAPS_MAX`` stored gaps, each with a flag that is False if XGROUP SETID came after it."""
     first, stop = records.ranks_under(group.members, group.prefix + records.GAPS)
     if stop - first > _GAPS_MAX:
         first += group.call.random() % (stop - first) // _GAPS_MAX * _GAPS_MAX
-    found = []
+    gaps = []
     for name, value in group.members.entries(first, min(stop, first + _GAPS_MAX)):
         written_ms, epoch = records.numbers_in(value)
         gap = records.gap_in(name, written_ms)
-        # A gap may arrive before the progress that it belongs to.
+        # A gap may be replicated before the progress record that it belongs to.
         if epoch < group.progress.epoch or (
             epoch == group.progress.epoch and gap.high <= group.progress.cursor
         ):
-            found.append((gap, epoch == group.progress.epoch))
-    return found
+            gaps.append((gap, epoch == group.progress.epoch))
+    return gaps
 
 
 def _late_in(group: ConsumerGroup, gap: EntryGap) -> Iterator[Element]:
-    """The entries of a gap. A long search must find an entry or close the gap, so no read repeats it."""
+    """The late entries in a gap.
+
+    A long search is allowed only if it will find an entry or close the gap, so that no later read repeats it.
+    """
     collection = group.members
     first, stop = ranks_of_ids(collection, gap.low + 1, gap.high)
     tops = map(collection.name_at, range(*ranks_of_ids(collection, gap.high, gap.high)))
@@ -120,7 +125,7 @@ def _late_in(group: ConsumerGroup, gap: EntryGap) -> Iterator[Element]:
 
 
 def _take_late(group: ConsumerGroup, gap: EntryGap, portion: EntryPortion) -> int:
-    """Take entries of a gap, and return the lower end of its rest."""
+    """Add the late entries of a gap to ``portion``. Returns the lower end of the remaining gap."""
     low = gap.low
     for name, _ in portion.fill(_late_in(group, gap)):
         group.note_missing(gap._replace(low=low, high=records.predecessor_in(name)))
@@ -134,7 +139,7 @@ def _take_new(group: ConsumerGroup, portion: EntryPortion) -> None:
     taken = portion.fill(records.elements_at(collection, first, min(stop, first + portion.left)))
     if not taken:
         return
-    # No gap would find an entry without a series, so it comes together with the other entries of its id.
+    # No gap can track an entry without a series, so deliver it together with the other entries of its id.
     for rank in range(first + len(taken), ranks_of_ids(collection, 1, id_in(taken[-1][0]))[1]):
         if tag_in(collection.name_at(rank)) not in group.series:
             portion.entries += collection.entries(rank, rank + 1)
@@ -145,7 +150,7 @@ def _take_new(group: ConsumerGroup, portion: EntryPortion) -> None:
             low, high = progress.reached_in(tag, series), records.predecessor_in(name)
             if low < high:
                 gap = EntryGap(tag, low, high, group.call.now_ms)
-                # A short search may have left entries behind the cursor.
+                # A search limited to ``_SEARCHED_MAX`` may have left undelivered entries below the cursor.
                 if low < progress.cursor:
                     group.store_gap(gap)
                 else:
@@ -164,14 +169,16 @@ def _take_new(group: ConsumerGroup, portion: EntryPortion) -> None:
 
 
 def _forget_ended_series(group: ConsumerGroup) -> None:
-    """Forget the series without a record, once no replica has that record any more."""
+    """Drop the group's progress for series whose record is deleted, once no replica still has it."""
     progress = group.progress
     if progress.reached.keys() <= group.series.keys():
         progress.stale_ms = 0
     elif not progress.stale_ms:
         progress.stale_ms = group.call.now_ms
     elif is_settled(group.call, group.owner, progress.stale_ms):
-        progress.reached = {tag: one for tag, one in progress.reached.items() if tag in group.series}
+        progress.reached = {
+            tag: reached_id for tag, reached_id in progress.reached.items() if tag in group.series
+        }
         progress.stale_ms = 0
 
 

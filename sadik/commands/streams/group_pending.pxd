@@ -12,7 +12,7 @@ from sadik.features.collections.stream_records cimport id_in, ranks_of_ids
 cpdef acknowledge(Call call)
 @cython.locals(group=ConsumerGroup)
 cpdef _acknowledge_part(list numbers, first, Call call)
-cpdef _idle_ms(Call call, one)
+cpdef _idle_ms(Call call, delivery)
 @cython.locals(collection=CollectionIndex)
 cpdef _summary(ConsumerGroup group)
 cpdef _parse_claim(Call call)

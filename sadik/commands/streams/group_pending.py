@@ -45,7 +45,7 @@ def acknowledge(call: Call) -> Reply:
 
 def _acknowledge_part(numbers: list[int], first: int, call: Call) -> Reply:
     group, stop = find_group(call, call.record, call.arguments[2]), first + PART_ELEMENTS
-    count = 0 if group is None else sum([group.acknowledge(one) for one in numbers[first:stop]])
+    count = 0 if group is None else sum([group.acknowledge(number) for number in numbers[first:stop]])
     return Partial(count, partial(_acknowledge_part, numbers, stop)) if stop < len(numbers) else count
 
 
@@ -61,15 +61,17 @@ def pending(call: Call) -> Reply:
     count = max(0, parse_integer(words[2]))
     low, high = parse_bound(words[0], False), parse_bound(words[1], True)
     group = require_group(call, call.record, call.arguments[2])
-    found = group.pending_at(*group.pending_ranks(low, high, words[3] if len(words) > 3 else None))
+    deliveries = group.pending_at(*group.pending_ranks(low, high, words[3] if len(words) > 3 else None))
     return [
-        [id_text(id_in(one.entry)), one.consumer, _idle_ms(call, one), one.deliveries]
-        for one in islice((one for one in found if _idle_ms(call, one) >= idle_ms), count)
+        [id_text(id_in(delivery.entry)), delivery.consumer, _idle_ms(call, delivery), delivery.deliveries]
+        for delivery in islice(
+            (delivery for delivery in deliveries if _idle_ms(call, delivery) >= idle_ms), count
+        )
     ]
 
 
-def _idle_ms(call: Call, one: PendingEntry) -> int:
-    return max(0, call.now_ms - one.delivered_ms)
+def _idle_ms(call: Call, delivery: PendingEntry) -> int:
+    return max(0, call.now_ms - delivery.delivered_ms)
 
 
 def _summary(group: ConsumerGroup) -> Reply:
@@ -87,7 +89,7 @@ def _summary(group: ConsumerGroup) -> Reply:
 
 @dataclass
 class _ClaimTerms:
-    """The options of XCLAIM and XAUTOCLAIM. A negative ``deliveries`` lets the counter rise."""
+    """The options of XCLAIM and XAUTOCLAIM. A negative ``deliveries`` increments the delivery count."""
 
     consumer: bytes
     idle_ms: int
@@ -100,9 +102,9 @@ class _ClaimTerms:
 
 def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[list[Reply], bool]:
     """Claim the entries with an id. Returns their replies, and whether a deleted entry was pending."""
-    found = group.pending_with(number)
-    # Both sides of a split may have delivered an entry. The later delivery counts.
-    latest = {one.entry: one for one in sorted(found, key=lambda one: one.delivered_ms)}
+    with_id = group.pending_with(number)
+    # Both sides of a network partition may have delivered an entry. The later delivery wins.
+    latest = {delivery.entry: delivery for delivery in sorted(with_id, key=lambda one: one.delivered_ms)}
     claimed: list[Reply] = []
     for name, value in group.members.entries(*ranks_of_ids(group.members, number, number)):
         old = latest.pop(name, None)
@@ -111,7 +113,7 @@ def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[li
             deliveries = risen if terms.deliveries < 0 else terms.deliveries
             group.assign(PendingEntry(name, terms.consumer, terms.delivered_ms, deliveries))
             claimed.append(id_text(number) if terms.ids_only else entry_reply(name, value))
-    for one in found:
+    for one in with_id:
         if one.entry in latest:
             group.release(one)
     return claimed, bool(latest)
@@ -165,7 +167,7 @@ def claim(call: Call) -> Reply:
 
 def _claim_part(numbers: list[int], first: int, terms: _ClaimTerms, call: Call) -> Reply:
     group, stop = require_group(call, call.record, call.arguments[2]), first + PART_ELEMENTS
-    claimed = [one for number in numbers[first:stop] for one in _claim_id(group, number, terms)[0]]
+    claimed = [reply for number in numbers[first:stop] for reply in _claim_id(group, number, terms)[0]]
     group.touch(terms.consumer, bool(claimed))
     return Partial(claimed, partial(_claim_part, numbers, stop, terms)) if stop < len(numbers) else claimed
 
@@ -195,23 +197,27 @@ def auto_claim(call: Call) -> Reply:
     group = require_group(call, call.record, call.arguments[2])
     collection, size, following = group.members, 0, 0
     due: dict[int, None] = {}
-    for looked, one in enumerate(group.pending_at(*group.pending_ranks(low))):
-        number = id_in(one.entry)
+    for looked, delivery in enumerate(group.pending_at(*group.pending_ranks(low))):
+        number = id_in(delivery.entry)
         if number not in due and (
             len(due) == count or looked >= count * _LOOKS_PER_CLAIM or size >= PART_BYTES
         ):
             following = number
             break
-        if _idle_ms(call, one) >= terms.idle_ms or one.entry not in collection:
+        if _idle_ms(call, delivery) >= terms.idle_ms or delivery.entry not in collection:
             due[number] = None
-            size += 0 if terms.ids_only else len(collection.get(one.entry) or b"")
+            size += 0 if terms.ids_only else len(collection.get(delivery.entry) or b"")
     results = {number: _claim_id(group, number, terms) for number in due}
     claimed = [entry for entries, _ in results.values() for entry in entries]
     group.touch(terms.consumer, bool(claimed))
-    return [id_text(following), claimed, [id_text(one) for one, (_, is_gone) in results.items() if is_gone]]
+    return [
+        id_text(following),
+        claimed,
+        [id_text(claimed_id) for claimed_id, (_, is_gone) in results.items() if is_gone],
+    ]
 
 
-# Deletes that look at the groups.
+# Deletes that take the consumer groups into account.
 
 
 def _parse_delete(words: list[bytes]) -> tuple[bytes, list[bytes]]:
@@ -248,19 +254,19 @@ def _delete_part(name: bytes | None, option: bytes, numbers: list[int], first: i
     if (collection := call.members(typed.STREAM)) is None:
         return [_MISSING] * (len(numbers) - first)
     groups = groups_in(call, collection) if option in (b"DELREF", b"ACKED") else []
-    own = None if name is None else require_group(call, call.record, name)
-    found, stop = [], first + 1 + PART_ELEMENTS // (1 + len(groups))
+    acking_group = None if name is None else require_group(call, call.record, name)
+    codes, stop = [], first + 1 + PART_ELEMENTS // (1 + len(groups))
     for number in numbers[first:stop]:
-        if own is not None and not own.acknowledge(number):
-            found.append(_MISSING)
+        if acking_group is not None and not acking_group.acknowledge(number):
+            codes.append(_MISSING)
         elif option == b"ACKED" and any(group.needs(number) for group in groups):
-            found.append(_KEPT)
+            codes.append(_KEPT)
         else:
             for group in groups:
                 group.release_all(number)
-            found.append(_DELETED if delete_ids(call, [number]) or own is not None else _MISSING)
+            codes.append(_DELETED if delete_ids(call, [number]) or acking_group is not None else _MISSING)
     return (
-        Partial(found, partial(_delete_part, name, option, numbers, stop)) if stop < len(numbers) else found
+        Partial(codes, partial(_delete_part, name, option, numbers, stop)) if stop < len(numbers) else codes
     )
 
 

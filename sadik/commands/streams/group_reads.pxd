@@ -11,6 +11,6 @@ from sadik.features.collections.stream_records cimport count_of, id_in
 cpdef _parse_after(bytes text)
 cpdef read(Call call)
 @cython.locals(group=ConsumerGroup, portion=EntryPortion)
-cpdef _read_part(wanted, list sources, room, Call call)
+cpdef _read_part(wanted, list sources, bytes_left, Call call)
 cpdef _deliver(ConsumerGroup group, wanted, EntryPortion portion)
 cpdef _join(replies)

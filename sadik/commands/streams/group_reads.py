@@ -36,13 +36,13 @@ from sadik.features.transactions.interface import ONE_NODE
 from sadik.kernels import typed
 
 _REPLY_BYTES: Final = 4 * PART_BYTES
-"""The size at which a reply ends. A reply beyond the output limit would leave entries pending."""
+"""The size at which a reply is cut off. One beyond the output limit would leave entries pending."""
 _NOGROUP_SUFFIX: Final = " in XREADGROUP with GROUP option"
 _NEW: Final = -1
 
 
 _UnreadStream = tuple[bytes, int, int]
-"""A stream that is left to read: its key, the id above which it goes on or ``_NEW``, and the most entries."""
+"""A stream that remains to be read: its key, the id to continue after or ``_NEW``, and the count."""
 
 
 def _parse_after(text: bytes) -> int:
@@ -65,7 +65,7 @@ def read(call: Call) -> Reply:
     return _read_part(wanted, sources, min(_REPLY_BYTES, call.server.limits.output_bytes_max // 4), call)
 
 
-def _read_part(wanted: StreamRead, sources: list[_UnreadStream], room: int, call: Call) -> Reply:
+def _read_part(wanted: StreamRead, sources: list[_UnreadStream], bytes_left: int, call: Call) -> Reply:
     found: list[tuple[bytes, Reply]] = []
     taken = 0
     for at, (key, after, left) in enumerate(sources):
@@ -81,12 +81,14 @@ def _read_part(wanted: StreamRead, sources: list[_UnreadStream], room: int, call
             found.append((key, [entry_reply(*entry) for entry in portion.entries]))
         count = len(portion.entries)
         # The id and the framing take some 40 bytes for each entry.
-        room, taken = room - portion.size - 40 * count, taken + count
-        if room <= 0:
+        bytes_left, taken = bytes_left - portion.size - 40 * count, taken + count
+        if bytes_left <= 0:
             break
         rest = [(key, after, left - count)] if count < left and not portion.left else []
         if rest or (taken >= PART_ELEMENTS and at + 1 < len(sources)):
-            return Partial(by_key(call, found), partial(_read_part, wanted, rest + sources[at + 1 :], room))
+            return Partial(
+                by_key(call, found), partial(_read_part, wanted, rest + sources[at + 1 :], bytes_left)
+            )
     return by_key(call, found)
 
 
@@ -97,18 +99,18 @@ def _deliver(group: ConsumerGroup, wanted: StreamRead, portion: EntryPortion) ->
     if names:
         may_be_pending = count_of(group.pending_ranks(id_in(names[0]), id_in(names[-1])))
         for name in names:
-            one = PendingEntry(name, wanted.consumer, group.call.now_ms, 1)
+            delivery = PendingEntry(name, wanted.consumer, group.call.now_ms, 1)
             if may_be_pending:
-                group.assign(one)
+                group.assign(delivery)
             else:
-                group.put_pending(one)
+                group.put_pending(delivery)
 
 
 def _deliver_again(group: ConsumerGroup, consumer: bytes, after: int, portion: EntryPortion) -> int:
     """Take a consumer's pending entries above an id, and return the id of the last one."""
     first, stop = group.pending_ranks(after + 1, consumer=consumer)
     pending, collection = list(group.pending_at(first, min(stop, first + portion.left))), group.members
-    taken = portion.fill((one.entry, collection.get(one.entry) or b"") for one in pending)
+    taken = portion.fill((delivery.entry, collection.get(delivery.entry) or b"") for delivery in pending)
     for one, (name, value) in zip(pending, taken, strict=False):
         if value:
             group.put_pending(
@@ -129,30 +131,33 @@ def _join(replies: Sequence[Any]) -> Reply:
 
 
 async def wait_for_entries(call: Call) -> Reply:
-    """XREADGROUP that waits, or whose streams have several coordinators.
+    """XREADGROUP that blocks, or whose streams have several coordinators.
 
-    A consumer of many streams keeps their watches between its calls, and skips those that have not fired.
+    A consumer of many streams keeps its watches (``commands/waiting.py``) active between calls, and skips the
+    streams whose watches have not fired.
     """
     wanted, waiting = parse_read(call.arguments, True), call.server.waiting
     bucket, name, streams = call.session.bucket, GROUPS + wanted.group, wanted.after
-    places = {key: Watched(bucket, key, typed.STREAM, name) for key, _ in streams}
+    watched_keys = {key: Watched(bucket, key, typed.STREAM, name) for key, _ in streams}
     block_ms = wanted.block_ms if call.pipeline.may_wait else None
     if block_ms is not None and not call.job.has_tried and all(text == b">" for _, text in streams):
-        streams = [one for one in streams if not waiting.is_kept(places[one[0]], wanted.consumer)]
+        streams = [
+            stream for stream in streams if not waiting.is_kept(watched_keys[stream[0]], wanted.consumer)
+        ]
     found = [] if call.job.has_tried else await _read_streams(call, wanted, streams)
     if found or block_ms is None:
         return by_key(call, found)
     if not call.job.has_tried and not call.session.has_ended:
-        waiting.keep([places[key] for key, _ in streams], wanted.consumer)
+        waiting.keep([watched_keys[key] for key, _ in streams], wanted.consumer)
     woken = await waiting.first(
         call.session,
-        list(places.values()),
+        list(watched_keys.values()),
         block_ms / 1000,
         lambda key: _read_streams(call, wanted, [(key, b">")]),
         True,
     )
     if woken is None and len(streams) < len(wanted.after) and not call.session.has_ended:
-        # The news of a skipped stream may still be on its way.
+        # The notification for a skipped stream may still be in flight.
         return by_key(call, await _read_streams(call, wanted, wanted.after))
     return by_key(call, list(woken[1]) if woken else [])
 
@@ -164,7 +169,7 @@ async def _read_streams(
     bucket, group_of = call.server.node.buckets.get(call.session.bucket), call.replication.step_group
     parts: dict[Hashable, list[tuple[bytes, bytes]]] = {}
     for key, text in streams:
-        # The parts of a part are single streams, in case the coordinators keep changing.
+        # A subcommand is split into single streams, in case the coordinators keep changing.
         parts.setdefault(key if call.pipeline.is_part else group_of(bucket, key), []).append((key, text))
     if len(parts) > 1:
         await _check_groups(call, wanted.group, streams)

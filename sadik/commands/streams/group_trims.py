@@ -1,4 +1,4 @@
-"""Trims with DELREF or ACKED, which look at the consumer groups for each entry."""
+"""XTRIM and XADD trimming with DELREF or ACKED, which must check the consumer groups for each entry."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class GroupTrim(NamedTuple):
     """A trim of the entries with ids from ``low`` to ``high``.
 
     Attributes:
-        spares: Entries that a group needs stay, and later ones go in their place. Otherwise the groups lose
-            their pending entries, too.
-        most, kept: The most entries to remove, and the fewest to leave.
+        spares: ACKED: entries that a group still needs stay, and later ones are removed instead. Otherwise
+            (DELREF) the groups lose their pending entries too.
+        most, kept: The maximum number of entries to remove, and the minimum to leave.
     """
 
     remove: Callable[[OrderedCollection, list[Entry]], None]
@@ -39,14 +39,14 @@ class GroupTrim(NamedTuple):
         groups = groups_in(call, collection)
         sparing = groups if self.spares else []
         most = min(self.most, count_of(ranks_of_ids(collection)) - self.kept)
-        number, high = self.low, min([self.high, *(one.progress.cursor for one in sparing)])
+        number, high = self.low, min([self.high, *(reader.progress.cursor for reader in sparing)])
         first, stop = ranks_of_ids(collection, number, high) if number <= high else (0, 0)
         end, gone = min(stop, first + 1 + PART_ELEMENTS // (1 + len(groups))), list[Entry]()
         while first < end and len(gone) < most:
             number = id_in(collection.name_at(first))
-            # After a split several entries may have one id.
+            # After a network partition, several entries may share an id.
             following = ranks_of_ids(collection, number, number)[1]
-            if not any(one.needs(number) for one in sparing):
+            if not any(reader.needs(number) for reader in sparing):
                 gone += collection.entries(first, following)
             first = following
         self.remove(stream, gone)

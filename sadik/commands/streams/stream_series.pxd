@@ -6,5 +6,5 @@ from sadik.kernels.native cimport resp, typed
 from sadik.node.data.records cimport Record
 
 
-@cython.locals(owner=Record, prefix=bytes, own=bytes, value=bytes)
+@cython.locals(key_record=Record, prefix=bytes, own=bytes, value=bytes)
 cpdef bytes link(Call call, kernel.CollectionIndex collection, bytes name, bytes last_name)

@@ -1,4 +1,4 @@
-"""The whole state of a stream as Redis has it, for dumps. Import it on demand, like ``sadik.rdb``."""
+"""Converts a stream to and from Redis' model, for dumps. Import it lazily, like ``sadik.rdb``."""
 
 from __future__ import annotations
 
@@ -34,10 +34,11 @@ def _number(pair: EntryId) -> int:
 
 
 def read_stream(collection: kernel.CollectionIndex) -> Steps[RdbStream]:
-    """A stream in Redis' model. Two rules keep the entries that a split has left and Redis cannot hold.
+    """Convert a stream into Redis' model.
 
-    The second entry with an id gets the next id. The cursor of a group goes back before its late entries.
-    The stream must not change between the steps.
+    A network partition can leave states that Redis cannot represent. Two rules avoid losing entries: the
+    second entry with an id gets the next id, and a group's cursor moves back before its late entries. The
+    stream must not change between the steps.
     """
     entries, moved, last = [], {}, 0
     for name, value in records.elements_at(collection, *records.ranks_of_ids(collection)):
@@ -75,13 +76,18 @@ def _read_group(
     for rest, numbers in records.elements_under(collection, prefix + records.BY_OWNER):
         if pending and not len(pending) % STEP:
             yield
-        one = records.pending_in(records.BY_OWNER + rest, numbers)
-        number = moved.get(one.entry, id_in(one.entry))
-        pending[number] = RdbPending(_pair(number), one.consumer, one.delivered_ms, one.deliveries)
+        delivery = records.pending_in(records.BY_OWNER + rest, numbers)
+        number = moved.get(delivery.entry, id_in(delivery.entry))
+        pending[number] = RdbPending(
+            _pair(number), delivery.consumer, delivery.delivered_ms, delivery.deliveries
+        )
     consumers = [
-        RdbConsumer(one.name, one.seen_ms, one.active_ms) for one in records.consumers_in(collection, prefix)
+        RdbConsumer(consumer.name, consumer.seen_ms, consumer.active_ms)
+        for consumer in records.consumers_in(collection, prefix)
     ]
-    return RdbGroup(name, _pair(cursor), entries_read, consumers, [pending[one] for one in sorted(pending)])
+    return RdbGroup(
+        name, _pair(cursor), entries_read, consumers, [pending[pending_id] for pending_id in sorted(pending)]
+    )
 
 
 def stream_items(stream: RdbStream, now_ms: int) -> Iterator[Element]:
@@ -90,7 +96,7 @@ def stream_items(stream: RdbStream, now_ms: int) -> Iterator[Element]:
     The ids must rise. A group comes last, so that no consumer reads a part of the stream.
     """
     yield last_id_record(_number(stream.last_id))
-    names = {one.id: b"" for group in stream.groups for one in group.pending}
+    names = {delivery.id: b"" for group in stream.groups for delivery in group.pending}
     last = 0
     for pair, words in stream.entries:
         name, last = records.linked_name(_number(pair), _TAG, last), _number(pair)
@@ -105,8 +111,10 @@ def stream_items(stream: RdbStream, now_ms: int) -> Iterator[Element]:
         for consumer in group.consumers:
             times = consumer.seen_at_ms, consumer.active_at_ms
             yield prefix + records.CONSUMERS + consumer.name, encode_numbers(times)
-        for one in group.pending:
-            entry = names[one.id] or _number(one.id).to_bytes(records.ID_BYTES) + _TAG
-            made = PendingEntry(entry, one.consumer or b"", one.delivered_at_ms, one.deliveries)
-            yield from ((name, made.encode()) for name in made.names_in(prefix))
+        for delivery in group.pending:
+            entry = names[delivery.id] or _number(delivery.id).to_bytes(records.ID_BYTES) + _TAG
+            restored = PendingEntry(
+                entry, delivery.consumer or b"", delivery.delivered_at_ms, delivery.deliveries
+            )
+            yield from ((name, restored.encode()) for name in restored.names_in(prefix))
         yield records.GROUPS + group.name, GroupProgress(start, group.entries_read, start, now_ms).encode()
