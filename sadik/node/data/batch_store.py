@@ -160,7 +160,8 @@ class BatchStore(RecordOwner):
         Args:
             digests: The digests to read instead of the batch's own.
         """
-        # Each read returns at most all bytes that the batch writes, so a small batch needs no closer check.
+        # A value that the batch writes may grow by all of the batch's bytes, and each operation may read it.
+        # If even that fits the limit, no closer check is needed.
         fits = batch.count * batch.used <= self.read_bytes_max or not self._reads_own_writes(batch)
         count = batch.count if fits else self._answerable(batch)
         return self._read(count, batch.digests if digests is None else digests)
