@@ -287,7 +287,7 @@ class Record:
 
     @property
     def whole_sum(self) -> int | None:
-        """The integer value of a missing key (0), or of a counter without a base value; otherwise None."""
+        """The sum of a counter if it is whole and has no base value, 0 for a missing key, or else None."""
         self._look()
         if self.seen_kind or self._value_stop:
             return None
