@@ -25,21 +25,21 @@ cdef class Call:
     cdef public bint is_nested
     cdef public list arguments, others, elements
 
-    cdef _take(self, Job own)
+    cdef _take(self, Job subject)
     cpdef CollectionIndex members(self, int kind)
     cpdef CollectionIndex members_of(self, bytes key, int kind)
     cpdef random(self)
     cpdef bint is_one_commit(self) except -1
-    cpdef let_waiters_go_first(self, Record owner)
+    cpdef let_waiters_go_first(self, Record key_record)
 
 
-@cython.locals(mark=Py_ssize_t, count=Py_ssize_t, call=Call)
-cpdef run_command(server, Pipeline pipeline, Session session, Transaction transaction, Job job, Job own)
+@cython.locals(savepoint=Py_ssize_t, event_count=Py_ssize_t, call=Call)
+cpdef run_command(server, Pipeline pipeline, Session session, Transaction transaction, Job job, Job subject)
 @cython.locals(command=Command, transaction=Transaction, record=Record)
-cdef _run_part(Call call, Job own)
+cdef _run_part(Call call, Job subject)
 cdef _count_lookup(Transaction transaction, Record record)
 @cython.locals(size=Py_ssize_t, at=Py_ssize_t)
-cdef _open_other_keys(Call call, Job own)
-@cython.locals(owner=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes, at=Py_ssize_t)
-cdef _open_elements(Call call, Job own)
+cdef _open_other_keys(Call call, Job subject)
+@cython.locals(key_record=Record, record=Record, size=Py_ssize_t, kind=int, name=bytes, at=Py_ssize_t)
+cdef _open_elements(Call call, Job subject)
 cdef _check_node(Call call, Record record)

@@ -1,6 +1,8 @@
-"""``Call``, the argument of every handler, and the code that runs a handler on a transaction.
+"""``Call``, the argument of every handler, and the code that runs a handler in a transaction.
 
-A client's command, a command in MULTI and a command of a script all run through ``run_command``.
+A standalone command, a command in MULTI and a command of a script all run through ``run_command``. Two jobs
+are involved: ``job`` is the command that the client sent, and ``subject`` is the command whose handler runs
+now. They differ for a command nested in an EXEC or a script.
 
 This module is compiled (``call.pxd``).
 """
@@ -42,17 +44,17 @@ T = TypeVar("T")
 
 
 class Call:
-    """The argument of a handler: one command with its words, session, transaction and records.
+    """The argument of a handler: one command with its arguments, session, transaction and records.
 
     Args:
-        transaction: None for a command without keys, and for an awaited handler.
-        job: The client's command. That is the command itself, or the EXEC or the script that it is a part of.
+        transaction: None for a command without keys, and for a coroutine handler (``Command.awaited``).
+        job: The client's command: the command itself, or the EXEC or script that contains it.
 
     Attributes:
         record: The record of the first key.
-        others: The records of the further keys. A write that needs no old values opens these itself.
+        others: The records of the remaining keys. Empty for a blind write, whose handler opens them itself.
         elements: The record of each element that the command names (``Command.elements``).
-        is_nested: The command is a part of an EXEC or of a script.
+        is_nested: The command runs inside an EXEC or a script.
     """
 
     def __init__(
@@ -62,19 +64,23 @@ class Call:
         session: Session,
         transaction: Transaction | None,
         job: Job,
-        own: Job,
+        subject: Job,
     ) -> None:
         self.server = server
         self.pipeline = pipeline
         self.session = session
         self.transaction: Transaction = transaction  # type: ignore[assignment]
         self.job = job
-        self._take(own)
+        self._take(subject)
         self.record: Record = None  # type: ignore[assignment]
         self.others = self.elements = _NO_RECORDS
 
-    def _take(self, own: Job) -> None:
-        self.arguments, self.options, self.is_nested = own.arguments, own.options, own is not self.job
+    def _take(self, subject: Job) -> None:
+        self.arguments, self.options, self.is_nested = (
+            subject.arguments,
+            subject.options,
+            subject is not self.job,
+        )
         if self.transaction is None:
             self.now_ms: int = self.server.node.clock.wall_ms()
         else:
@@ -90,11 +96,11 @@ class Call:
         return self.server.node.replication_of(self.session.bucket)
 
     def members(self, kind: int) -> kernel.CollectionIndex | None:
-        """The collection of the command's first key (``Transaction.members``)."""
+        """The collection under the first key, or None if it is missing (``Transaction.members``)."""
         return self.transaction.members(self.record, kind)
 
     def members_of(self, key: bytes, kind: int) -> kernel.CollectionIndex | None:
-        """The collection of any key."""
+        """The collection under any key, or None if it is missing."""
         return self.transaction.members(self.transaction.key(key), kind)
 
     def is_one_commit(self) -> bool:
@@ -104,33 +110,35 @@ class Call:
         bucket, group = self.transaction.bucket, self.replication.commit_group
         return len({group(bucket, record.key) for record in self.records}) == 1
 
-    def fetched(self, question: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
-        """The result of asynchronous work.
+    def fetched(self, request_key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of asynchronous work to a synchronous handler.
 
-        The first call interrupts the run, which repeats after ``fetch``.
+        The first call raises ``NeedsAnswer``, which aborts the run. The transaction loop awaits ``fetch``,
+        caches the result in the job under ``request_key``, and reruns the command. The call then returns that
+        result.
         """
         answers = self.job.answers
-        if answers is None or question not in answers:
-            raise NeedsAnswer(question, fetch)
-        found: T = answers[question]
-        return found
+        if answers is None or request_key not in answers:
+            raise NeedsAnswer(request_key, fetch)
+        result: T = answers[request_key]
+        return result
 
-    def let_waiters_go_first(self, owner: Record) -> None:
-        """Before a pop, give the elements of a key to the clients that wait for them."""
+    def let_waiters_go_first(self, key_record: Record) -> None:
+        """Before a pop, let the clients that are blocked on the key take their elements first."""
         if self.is_nested or self.pipeline.is_part:
             return
         watches = self.server.node.watches
-        if watches.is_awaited(owner.digest):
-            self.fetched(owner.digest, partial(watches.until_served, owner.digest))
+        if watches.is_awaited(key_record.digest):
+            self.fetched(key_record.digest, partial(watches.until_served, key_record.digest))
 
     def note_progress(self) -> None:
-        """Call this between the steps of a long command. Raises if its script or EXEC has reached a limit."""
+        """Send keep-alives during a long command. Raises if its script or EXEC has reached a limit."""
         self.server.node.peers.keep_alive()
         if self.transaction.on_progress is not None:
             self.transaction.on_progress()
 
     def random(self) -> int:
-        """A random number of 64 bits. Each run of a command gets the same numbers."""
+        """The next 64-bit random number. Every rerun of a command gets the same sequence."""
         self.transaction.draws += 1
         if not self.job.seed:
             self.job.seed = self.server.executor.draw_seed()
@@ -139,52 +147,56 @@ class Call:
 
 
 def run_command(
-    server: Services, pipeline: Pipeline, session: Session, transaction: Transaction, job: Job, own: Job
+    server: Services, pipeline: Pipeline, session: Session, transaction: Transaction, job: Job, subject: Job
 ) -> Reply:
-    """The reply of the command ``own``, which is ``job`` or a part of it. A command that fails is undone.
+    """Run the command ``subject``, which is ``job`` or is nested in it, and return its reply.
+
+    A command that fails is rolled back, and its reply is the error.
 
     Raises:
-        ColdRead, Interruption, Misrouted, Unloaded, Unread: ``job`` cannot go on, and must be undone.
+        ColdRead, Interruption, Misrouted, Unloaded, Unread: ``job`` cannot continue, and the caller must roll
+            it back.
     """
-    mark, count = len(transaction.log), 0 if job.events is None else len(job.events.of_run)
+    savepoint, event_count = len(transaction.log), 0 if job.events is None else len(job.events.of_run)
     try:
-        call = Call(server, pipeline, session, transaction, job, own)
-        effect = None if job.events is None else job.events.before(call, own)
-        reply = _run_part(call, own)
-        if own is not job and type(reply) is Partial:
-            reply = _run_rest(Call(server, pipeline, session, transaction, job, own), own, reply)
-        transaction.check_changes(mark)
+        call = Call(server, pipeline, session, transaction, job, subject)
+        effect = None if job.events is None else job.events.before(call, subject)
+        reply = _run_part(call, subject)
+        if subject is not job and type(reply) is Partial:
+            reply = _run_rest(Call(server, pipeline, session, transaction, job, subject), subject, reply)
+        transaction.check_changes(savepoint)
         if effect is not None:
             job.events.after(effect, reply)
     except Misrouted:
         raise
     except SadikError as failure:
-        transaction.undo(mark)
+        transaction.undo(savepoint)
         if job.events is not None:
-            job.events.undo(count)
+            job.events.undo(event_count)
         return refusal(failure)
     return reply
 
 
-def _run_part(call: Call, own: Job) -> Reply:
-    command, transaction = own.command, call.transaction
-    # Behind a read, a SET of a script or transaction is an update, and must ask for the old value.
+def _run_part(call: Call, subject: Job) -> Reply:
+    """Open the records that a command names, call its handler once, and count hits and misses."""
+    command, transaction = subject.command, call.transaction
+    # After a read in the same script or EXEC, even a SET is an update, and must validate the old value.
     transaction.has_read = transaction.is_dependent
-    transaction.is_blind = own.is_blind and not transaction.has_read
-    transaction.is_dependent = not (transaction.is_blind or command.is_script or own.inner is not None)
-    if command.first_key and own.inner is None:
-        call.record = transaction.key(own.keys[0])
-        if len(own.keys) > 1:
-            if not own.is_blind:
-                _open_other_keys(call, own)
+    transaction.is_blind = subject.is_blind and not transaction.has_read
+    transaction.is_dependent = not (transaction.is_blind or command.is_script or subject.inner is not None)
+    if command.first_key and subject.inner is None:
+        call.record = transaction.key(subject.keys[0])
+        if len(subject.keys) > 1:
+            if not subject.is_blind:
+                _open_other_keys(call, subject)
         elif command.element_at:
-            _open_elements(call, own)
-        elif own.need == _ANY_NODE and not call.is_nested and transaction.asks:
+            _open_elements(call, subject)
+        elif subject.need == _ANY_NODE and not call.is_nested and transaction.asks:
             _check_node(call, call.record)
-    if own.handler is not None:
-        return own.handler(call)
+    if subject.handler is not None:
+        return subject.handler(call)
     origin = call.pipeline.session.origin
-    if not own.is_blind and own.earlier is None and (origin is None or origin.event != ""):
+    if not subject.is_blind and subject.earlier is None and (origin is None or origin.event != ""):
         choice = COUNTED_KEYS.get(command.name)
         if choice is None and command.reads and call.record is not None:
             try:
@@ -195,7 +207,7 @@ def _run_part(call: Call, own: Job) -> Reply:
                 for record in call.others:
                     _count_lookup(transaction, record)
         if choice is not None or command.reads or command.name == "xreadgroup":
-            for key in own.keys if choice is None else choice(own.arguments):
+            for key in subject.keys if choice is None else choice(subject.arguments):
                 _count_lookup(transaction, transaction.key(key))
     return command.handler(call)  # type: ignore[misc]
 
@@ -207,11 +219,11 @@ def _count_lookup(transaction: Transaction, record: Record) -> None:
         transaction.misses += 1
 
 
-def _open_other_keys(call: Call, own: Job) -> None:
+def _open_other_keys(call: Call, subject: Job) -> None:
     transaction, size = call.transaction, len(call.record.stored)
     call.others = []
-    for at in range(1, len(own.keys)):
-        record = transaction.key(own.keys[at])
+    for at in range(1, len(subject.keys)):
+        record = transaction.key(subject.keys[at])
         call.others.append(record)
         size += len(record.stored)
         # One MGET can name the same megabyte a thousand times.
@@ -219,15 +231,15 @@ def _open_other_keys(call: Call, own: Job) -> None:
             raise transaction.store.too_much()
 
 
-def _open_elements(call: Call, own: Job) -> None:
-    owner, kind, size = call.record, own.command.kind, 0
+def _open_elements(call: Call, subject: Job) -> None:
+    key_record, kind, size = call.record, subject.command.kind, 0
     call.elements = []
-    at = own.command.first_element(call.arguments)
+    at = subject.command.first_element(call.arguments)
     while at < len(call.arguments):
-        name, at = call.arguments[at], at + own.command.element_step
+        name, at = call.arguments[at], at + subject.command.element_step
         if len(name) > _ELEMENT_BYTES_MAX:
             raise long_element_error()
-        record = call.transaction.element(owner, kind, name)
+        record = call.transaction.element(key_record, kind, name)
         call.elements.append(record)
         size += len(record.stored)
         if len(call.elements) > 1 and size > call.transaction.read_bytes_max:
@@ -249,10 +261,10 @@ def _check_node(call: Call, record: Record) -> None:
             raise NeedsNode(record.key, need)
 
 
-def _run_rest(call: Call, own: Job, part: Partial) -> Reply:
-    """Run the remaining parts of a long command in the same step."""
-    rest = Job(own.command, own.arguments, own.keys)
-    rest.is_blind = own.is_blind
+def _run_rest(call: Call, subject: Job, part: Partial) -> Reply:
+    """Run the remaining parts of a long nested command at once, in the same transaction."""
+    rest = Job(subject.command, subject.arguments, subject.keys)
+    rest.is_blind = subject.is_blind
     reply: Reply = part
     while isinstance(reply, Partial):
         rest.go_on(reply, False)
