@@ -1,7 +1,11 @@
-"""Commands by which nodes carry a key to another name or bucket. A large collection travels page by page.
+"""Internal commands with which nodes transfer a key to another name or bucket.
 
-A key keeps its siblings, their metadata and its expiry, as with COPY. An exact bucket has no siblings, and
-takes the value that GET shows, or else the newest value that a concurrent delete has spared.
+SADIK.DUMP reads a key, SADIK.FILL and SADIK.ADD write it, and SADIK.DROP removes what was read. A large
+collection travels in pages (``Dump``). ``transfers.py`` uses them for MOVE, COPY and RENAME.
+
+A key keeps its siblings, their metadata and its expiry, as with COPY. A strongly consistent bucket has no
+siblings. It stores the value that GET returns, or else the newest value that has survived a concurrent
+delete.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ from sadik.node.data.records import Record
 
 _ENTRIES_BYTES: Final = 2 << 20
 _LONG_AGO_MS: Final = 1
-"""The expiry of a value that stands for an expired one, and hides the older siblings."""
+"""An expiry in the distant past, for a placeholder value that hides the older siblings."""
 
 Sibling = tuple[bytes, int, bytes]
 """The payload, the expiry and the metadata of a value."""
@@ -56,10 +60,11 @@ class Dump(Packed, array_like=True, frozen=True):
         fingerprint: The fingerprint of the whole collection.
         ends: The first and the last position of a list or a stream.
         expiries: By name, the expiries of the fields that expire.
-        is_hidden: A concurrent write is newer than the values, and is a delete or has expired. So only
-            readers of siblings see the values.
-        single: The value for a bucket without siblings, or no value. None stands for the newest sibling.
-        step: The page belongs to an import.
+        is_hidden: A newer concurrent write is a delete or has expired, so only reads that return siblings see
+            the values.
+        single: The value to store in a bucket without siblings; empty for none. None means the newest
+            sibling.
+        step: Set if the page belongs to an import.
     """
 
     values: Sequence[Sibling] = ()
@@ -76,13 +81,13 @@ class Dump(Packed, array_like=True, frozen=True):
     step: ImportStep | None = None
 
     def without_siblings(self) -> Dump:
-        """The key as an exact bucket stores it."""
+        """The key as a strongly consistent bucket stores it."""
         values = self.values[-1:] if self.single is None else self.single
         return replace(self, values=values, is_hidden=False, single=None)
 
 
 class PageChanges(Packed, array_like=True, frozen=True):
-    """The elements of a page that have other payloads or expiries now, and those that are gone."""
+    """The elements of a page whose payloads or expiries have changed since, and those that are gone."""
 
     changed: Sequence[tuple[bytes, bytes]] = ()
     gone: Sequence[bytes] = ()
@@ -91,20 +96,22 @@ class PageChanges(Packed, array_like=True, frozen=True):
 
 
 def _values_of(record: Record) -> list[Sibling]:
-    return [(one.payload, one.expires_at_ms, one.metadata) for one in reversed(record.siblings())]
+    return [
+        (sibling.payload, sibling.expires_at_ms, sibling.metadata) for sibling in reversed(record.siblings())
+    ]
 
 
 def _single_value(record: Record, values: list[Sibling]) -> list[Sibling] | None:
     """The field ``Dump.single`` of a string."""
     if not record.exists:
-        newest = max(versions.decode(record.stored)[1], key=lambda one: one.stamp)
+        newest = max(versions.decode(record.stored)[1], key=lambda sibling: sibling.stamp)
         # A key that has expired must not come back with an older value.
         return None if newest.flags == versions.TOMBSTONE and newest.kind != typed.EXPIRED else []
     if len(values) > 1:
-        # Without its resolver a key has the newest value.
+        # If the bucket's resolver is unavailable, the newest value wins.
         with suppress(InvalidRequest):
-            if (shown := merged_payload(record)) != values[-1][0]:
-                return [(shown, *values[-1][1:])]
+            if (merged := merged_payload(record)) != values[-1][0]:
+                return [(merged, *values[-1][1:])]
     return None
 
 
@@ -122,73 +129,78 @@ def dump(call: Call) -> Reply:
     ends = None
     if record.kind in (typed.LIST, typed.STREAM):
         ends = collection.name_at(0), collection.name_at(len(collection) - 1)
-    facts = collection.fingerprint, ends, expiries_of(collection, items)
-    return encode(Dump((), record.kind, record.expires_at_ms, items, cursor, following, *facts))
+    metadata = collection.fingerprint, ends, expiries_of(collection, items)
+    return encode(Dump((), record.kind, record.expires_at_ms, items, cursor, following, *metadata))
 
 
 def entries(call: Call) -> Reply:
-    """SADIK.ENTRIES key kind position: 1 if no more follow, then positions and values after this position."""
+    """SADIK.ENTRIES key kind position: 1 if this is the last page, then the later positions and values."""
     kind, after = int(call.arguments[2]), call.arguments[3]
     if kind < typed.LIST or (collection := call.members(kind)) is None:
         return [1]
     first = collection.by_name(after, None, True)[0] if after else 0
     stop = first + 1 + _ENTRIES_BYTES * len(collection) // collection.bytes_whole()
-    return [int(stop >= len(collection)), *(word for one in collection.entries(first, stop) for word in one)]
+    return [
+        int(stop >= len(collection)),
+        *(word for entry in collection.entries(first, stop) for word in entry),
+    ]
 
 
 def fill(call: Call) -> Reply:
     """SADIK.FILL key dump [NX]. The first page replaces the key. Null if NX finds the key."""
-    found, record = decoded(call.arguments[2], Dump), call.record
+    incoming, record = decoded(call.arguments[2], Dump), call.record
     if len(call.arguments) > 3 and record.exists:
         return None
     if len(call.arguments) == 3:
         call.transaction.overwrite()
-    if found.kind and found.step is not None:
-        return store_page(call, found.step, found.kind, found.expires_at_ms, found.items, found.expiries)
-    if found.kind and 0 <= found.expires_at_ms <= call.now_ms:
-        # The key has expired on its way. Its earlier pages have the same expiry.
-        if not found.cursor and record.exists:
+    if incoming.kind and incoming.step is not None:
+        return store_page(
+            call, incoming.step, incoming.kind, incoming.expires_at_ms, incoming.items, incoming.expiries
+        )
+    if incoming.kind and 0 <= incoming.expires_at_ms <= call.now_ms:
+        # The key has expired in transit. Its earlier pages have the same expiry.
+        if not incoming.cursor and record.exists:
             record.delete()
         return 0
-    if found.kind:
-        page = found.kind, found.items, found.expires_at_ms
-        return Replacement(record.key, *page, done=found.cursor > 0, expiries=found.expiries)(call)
+    if incoming.kind:
+        page = incoming.kind, incoming.items, incoming.expires_at_ms
+        return Replacement(record.key, *page, done=incoming.cursor > 0, expiries=incoming.expiries)(call)
     if call.replication.is_linearizable:
-        found = found.without_siblings()
-    for number, (payload, expires_at_ms, metadata) in enumerate(found.values):
+        incoming = incoming.without_siblings()
+    for number, (payload, expires_at_ms, metadata) in enumerate(incoming.values):
         record.put(payload, expires_at_ms, metadata=metadata, covers=() if number else None)
-    if found.is_hidden and found.single is None:
+    if incoming.is_hidden and incoming.single is None:
         record.delete(covers=())
-    elif found.is_hidden:
+    elif incoming.is_hidden:
         record.put(b"", _LONG_AGO_MS, covers=())
-    return len(found.values)
+    return len(incoming.values)
 
 
 def drop(call: Call) -> Reply:
     """SADIK.DROP key dump: removes the elements of a page, and answers their ``PageChanges``.
 
-    A collection that still has the dump's fingerprint goes as a whole. A string goes only if the dump has
-    all of its values.
+    A collection that still has the dump's fingerprint is deleted as a whole. A string is deleted only if the
+    dump contains all of its values.
     """
-    found, record = decoded(call.arguments[2], Dump), call.record
-    if not found.kind:
+    copied, record = decoded(call.arguments[2], Dump), call.record
+    if not copied.kind:
         values = set() if record.kind else set(_values_of(record))
-        if is_whole := bool(values) and values.issubset(found.values):
+        if is_whole := bool(values) and values.issubset(copied.values):
             record.delete()
         return encode(PageChanges(is_whole=is_whole))
-    collection = call.members(found.kind) if record.kind == found.kind else None
-    if collection is not None and collection.fingerprint == found.fingerprint:
+    collection = call.members(copied.kind) if record.kind == copied.kind else None
+    if collection is not None and collection.fingerprint == copied.fingerprint:
         call.transaction.delete(record)
         return encode(PageChanges(is_whole=True))
-    now = {name: None if collection is None else stored_payload(collection, name) for name, _ in found.items}
-    expiries = {} if collection is None else expiries_of(collection, found.items)
+    now = {name: None if collection is None else stored_payload(collection, name) for name, _ in copied.items}
+    expiries = {} if collection is None else expiries_of(collection, copied.items)
     if names := [name for name, payload in now.items() if payload is not None]:
         take(call, record, names)
     changed = [
-        (name, one)
-        for name, payload in found.items
-        if (one := now[name]) is not None
-        and (one != payload or expiries.get(name) != found.expiries.get(name))
+        (name, current)
+        for name, payload in copied.items
+        if (current := now[name]) is not None
+        and (current != payload or expiries.get(name) != copied.expiries.get(name))
     ]
     return encode(
         PageChanges(changed, [name for name, payload in now.items() if payload is None], False, expiries)
@@ -203,7 +215,7 @@ DUMP: Final = Command(
 )
 FILL: Final = Command("sadik.fill", -3, _WRITE, *_ROW, "Stores a page.", fill, combine=last_reply)
 ADD: Final = Command("sadik.add", -3, (*_WRITE, "denyoom"), *_ROW, "Adds a page.", fill, combine=last_reply)
-"""A FILL whose source stays. It adds data, so a full node refuses it."""
+"""FILL for a copy, whose source stays. It adds data, so a node at its memory limit rejects it."""
 DROP: Final = Command("sadik.drop", 3, _WRITE, *_ROW, "Removes a page.", drop, need=ONE_NODE)
 ENTRIES: Final = Command("sadik.entries", 4, DUMP.flags, *_ROW, "Gives some elements.", entries, need=REPLICA)
 ROWS: Final = (DUMP, ENTRIES, FILL, ADD, DROP)
@@ -227,6 +239,6 @@ def dump_in(reply: Reply) -> Dump | None:
 async def run_each(
     server: Services, session: Session, command: Command, arguments: Sequence[Sequence[bytes]]
 ) -> list[Reply]:
-    """Run an inner command once for each list of arguments, and return the replies."""
-    jobs = [job_of(session, command, [command.word.upper(), *one]) for one in arguments]
+    """Run an internal command once for each list of arguments, and return the replies."""
+    jobs = [job_of(session, command, [command.word.upper(), *operands]) for operands in arguments]
     return await server.executor.run_jobs(session, jobs)
