@@ -1,10 +1,13 @@
-"""The Python client. It keeps causal contexts, and sends each request to a node that holds the key.
+"""The Python client. It tracks causal contexts, and sends each request to a replica of its key.
 
     async with Client(["127.0.0.1:7379", "127.0.0.1:7389"], bucket="carts") as client:
         cart = await client.get("ann")
         await client.put("ann", b"milk, bread")     # replaces exactly what the read saw
 
-``docs/python.md`` is a tour. Nothing of a server is imported; names are loaded when first used.
+``docs/python.md`` is the tutorial. The package imports no server code, and loads its names lazily.
+
+A call goes from ``session.py`` (contexts, monotonic reads) or ``types.py`` (counters, collections) through
+``cluster.py`` (routing, retries) and ``pool.py`` to ``connection.py``. ``sync.py`` is the blocking wrapper.
 """
 
 from __future__ import annotations

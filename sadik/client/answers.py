@@ -36,7 +36,7 @@ Key = bytes | str
 CONDITIONS: Final = {"new": b"NX", "known": b"XX", "higher": b"GT", "lower": b"LT"}
 """The condition flags of ZADD, by their names in the client."""
 MAYBE_APPLIED: Final = "may have been applied"
-"""The words in every error after which a write's outcome is unknown."""
+"""The marker in every error message whose write has an unknown outcome."""
 
 _RETRIED_CODES: Final = ("UNAVAILABLE", "BUSY", "LOADING")
 """The error codes that are retried, unless the write may have been applied."""
@@ -95,7 +95,7 @@ class Reply:
 
     @property
     def value(self) -> bytes | None:
-        """The value of the key, or None. The bucket's resolver makes it of siblings: by default the newest.
+        """The value of the key, or None. The bucket's resolver reduces siblings, by default to the newest.
 
         Raises:
             InvalidRequest: The node lacks the resolver, or the resolver has failed.
@@ -112,7 +112,7 @@ class Reply:
 
     @property
     def clock(self) -> VectorClock:
-        """The vector clock of the context. Clocks of one key tell which read has seen more."""
+        """The vector clock in the context. Comparing two for one key shows which read has seen more."""
         return context_clock(self.context)
 
 
@@ -135,7 +135,7 @@ class ManyFailed(SadikError):
     """Some keys of a call on many keys have failed. The other keys have succeeded.
 
     Attributes:
-        failed: Each failed key's error. One whose write may have been applied says so, as always.
+        failed: The error of each failed key. An error says so if its write may have been applied.
         done: The results of the other keys: a ``Reply`` for reads, the new context or None for writes.
     """
 
@@ -158,18 +158,18 @@ class ManyFailed(SadikError):
 def failure_of(reply: ErrorReply) -> SadikError:
     """The exception for a node's error reply. A code without a class of its own stays in the message."""
     maybe_applied = MAYBE_APPLIED in reply.text
-    if (fault := _REQUEST_ERRORS.get(reply.code)) is not None:
-        return fault(reply.message if reply.code != "NOAUTH" else "the node wants a secret")
+    if (error_class := _REQUEST_ERRORS.get(reply.code)) is not None:
+        return error_class(reply.message if reply.code != "NOAUTH" else "the node wants a secret")
     if reply.code == TooManyRequests.code:
         wait = _RETRY_AFTER.search(reply.message)
         return TooManyRequests(reply.message, retry_after_ms=int(wait[1]) if wait else 0)
-    if (other := _CLUSTER_ERRORS.get(reply.code)) is not None:
-        return other(reply.message, maybe_applied=maybe_applied)
+    if (cluster_error_class := _CLUSTER_ERRORS.get(reply.code)) is not None:
+        return cluster_error_class(reply.message, maybe_applied=maybe_applied)
     return InternalError(reply.message) if reply.code == "INTERNAL" else SadikError(reply.text)
 
 
 def is_refused(reply: ErrorReply) -> bool:
-    """Whether the node surely did nothing, and the same request may succeed later or elsewhere."""
+    """Whether the request certainly had no effect, and may succeed later or on another node."""
     return reply.code in _RETRIED_CODES and MAYBE_APPLIED not in reply.text
 
 

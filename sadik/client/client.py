@@ -1,4 +1,4 @@
-"""The client: a session, and the connections that it and further sessions share."""
+"""``Client``, the entry point: a session that owns the connections, and shares them with other sessions."""
 
 from __future__ import annotations
 
@@ -35,17 +35,18 @@ class Client(Session):
             await client.put("greeting", b"hello")
 
     Args:
-        addresses: ``HOST:PORT`` or ``redis://HOST:PORT`` of some nodes, where Redis clients connect; the
-            others are found through them. ``rediss://`` stands for TLS, with all nodes. A URL may also have
-            what the next three arguments say: ``redis://USER~BUCKET:SECRET@HOST:PORT``.
+        addresses: Seed nodes, as ``HOST:PORT`` or ``redis://HOST:PORT`` of their Redis port. The client
+            discovers the other nodes through them. ``rediss://`` enables TLS for all nodes. A URL may also
+            carry the next three arguments: ``redis://USER~BUCKET:SECRET@HOST:PORT``.
         bucket: 1 to 255 bytes; text stands for its UTF-8. The Redis database ``n`` is bucket ``n``.
         user: The name of the user.
-        secret: The user's password; that of ``default`` is the secret of the nodes.
+        secret: The user's password. The password of ``default`` is the cluster's secret.
         tls: The file of the CA that has signed the nodes' certificates, or an ``ssl.SSLContext`` for further
             settings, such as a certificate of the client. By default ``rediss://`` trusts the CAs of the
             system.
-        monotonic: Whether a read that shows less than its session has seen before is an error (StaleRead).
-        entropy: The source of randomness, for pauses and for the choice of nodes.
+        monotonic: Enforce monotonic reads: a read that is older than what its session has already seen is
+            retried, and finally raises ``StaleRead``.
+        entropy: The source of randomness, for backoff jitter and for the choice of nodes.
     Raises:
         InvalidRequest: No address, or a malformed one; or a file without a CA's certificate.
     """
@@ -65,17 +66,19 @@ class Client(Session):
         password = None if secret is None else as_bytes(secret, "a secret")
         login = Login(as_bytes(user, "a user"), password, as_bytes(bucket, "a bucket"))
         given: list[str | Address] = []
-        for one in several(addresses, "addresses"):
-            place, named = split_login(one) if isinstance(one, str) else (one, Login())
-            given.append(place)
-            login = login.also(named)
-        seeds = [_seed(one) for one in given]
+        for entry in several(addresses, "addresses"):
+            address, url_login = split_login(entry) if isinstance(entry, str) else (entry, Login())
+            given.append(address)
+            login = login.also(url_login)
+        seeds = [_seed(seed_address) for seed_address in given]
         if not seeds:
             raise InvalidRequest("at least one address of a node is needed")
         name = login.bucket
         if not 1 <= len(name) <= _BUCKET_BYTES_MAX:
             raise InvalidRequest(f"a bucket has 1 to {_BUCKET_BYTES_MAX} bytes, not {len(name)}")
-        if tls is None and any(isinstance(one, str) and _is_secure(one) for one in given):
+        if tls is None and any(
+            isinstance(seed_address, str) and _is_secure(seed_address) for seed_address in given
+        ):
             tls = client_context(None)
         elif isinstance(tls, str | os.PathLike):
             tls = client_context(os.fspath(tls))
@@ -126,7 +129,7 @@ class Client(Session):
         return await self._ask_bucket([b"GET"], writes=False)
 
     async def set_properties(self, /, **changes: object) -> dict[str, Any]:
-        """Change some properties of the bucket, and return all. ``consistent=True`` makes it exact.
+        """Change properties of the bucket and return all. ``consistent=True`` makes it linearizable.
 
         Raises:
             InvalidRequest: A property is refused, or the user may not administer the bucket.

@@ -1,16 +1,18 @@
-"""Routing and retries of the client: chooses the node for each request, and handles its failure.
+"""Client-side routing and retries: chooses the node for each request, and handles its failure.
 
-The nodes decide where requests belong: the layout lists the preferred nodes of each partition, for this
-bucket and the client's site (client-driven coordination, Dynamo 6.4). Among these, a read goes to the
-fastest, a write to the one that answered its read (Dynamo 5), and any other request to the first.
+Sessions and handles pass their requests to ``Cluster.run``. The layout, which the nodes compute, lists the
+preferred nodes of each partition for this bucket and the client's site (client-driven coordination, Dynamo
+6.4). Among these, a read goes to the fastest, a write to the node that answered the preceding read (Dynamo
+5), and any other request to the first.
 
-The layout comes from a random node of the site every ``refresh_interval_ms``, and at once after a failure.
-In between, the client asks every ``attempt_timeout_ms`` whether it has changed, because a write to a hung
-node cannot be retried. Otherwise an old layout costs only a hop: any node of the site takes any request.
+The client fetches the layout from a random node of its site every ``refresh_interval_ms``, and immediately
+after a failure. In between, it polls for changes every ``attempt_timeout_ms``, because a write sent to a hung
+node cannot be retried. Otherwise an outdated layout costs only an extra hop: any node of the site accepts any
+request.
 
-Reads are retried within the call's deadline. So are writes that surely were not applied, because nothing was
-sent or the node refused them. A write that was sent and not answered is reported as unknown, at the latest at
-the deadline, and never sent twice.
+Reads are retried until the call's deadline. So are writes that certainly were not applied, because nothing
+was sent or the node rejected them. A write that was sent and not answered is never sent twice. It is reported
+as having an unknown outcome, by the deadline at the latest.
 """
 
 from __future__ import annotations
@@ -62,13 +64,14 @@ class Operation:
     Attributes:
         digest: The digest of bucket and key.
         request: The encoded command.
-        hint: The node that the context names, for writes.
-        reply: The node's answer, once there is one.
+        hint: For a write, the ``node_hint`` in its context: the node that answered the preceding read.
+        reply: The node's reply, once there is one.
         failure: The error of the latest attempt, if it has failed.
-        tried: Nodes asked in this round.
-        key: It decides the partition in a bucket with tags or slots.
-        may_be_old: Any replica of an exact bucket answers this read by itself.
-        options: The option words of a get or put; None for other commands.
+        tried: The nodes tried so far. Cleared after as many attempts as there are nodes.
+        key: The key, which determines the partition in a bucket with tags or slots.
+        may_be_old: A read with R=1. In a strongly consistent bucket any replica serves it, without the
+            leader.
+        options: The option arguments of a get or put; None for other commands.
     """
 
     digest: bytes
@@ -94,7 +97,7 @@ class Statistics:
         requests: The requests sent, including retries.
         retries: The attempts after a request's first one.
         unknown: The writes with an unknown outcome.
-        stale: Reads that showed less than their session had seen; repeated, or reported.
+        stale: The reads that were older than what their session had seen, and were retried or reported.
         refreshes, refreshes_failed: The requests for the layout that have succeeded, and failed.
     """
 
@@ -196,7 +199,7 @@ class Cluster:
         self._surprised.set()
 
     def apart(self) -> Cluster:
-        """A cluster with the same nodes and settings, and with connections of its own. It is not open yet."""
+        """A new, unopened ``Cluster`` with the same nodes and settings, and with its own connections."""
         seeds = sorted(self._pools, key=lambda address: self._pools[address].site != self._site)
         return Cluster(seeds, self._greeting, self.limits, self._entropy)
 
@@ -215,15 +218,15 @@ class Cluster:
         loop = self._loop = asyncio.get_running_loop()
         until = loop.time() + self.limits.timeout_ms / 1000
         failures = 0
-        told = ""
+        best_reason = ""
         try:
             while (reason := await self._refresh(until)) is not None:
                 # The deadline may have cut the last round short. The earlier reason then says more.
-                told = reason if not told or loop.time() < until else told
+                best_reason = reason if not best_reason or loop.time() < until else best_reason
                 failures += 1
                 pause_s = self.pause_s(failures)
                 if loop.time() + pause_s >= until:
-                    raise Unavailable(f"no node answers: {told}")
+                    raise Unavailable(f"no node answers: {best_reason}")
                 await asyncio.sleep(pause_s)
             if self._loop is None:
                 raise Unavailable("the client was closed while it opened")
@@ -235,7 +238,7 @@ class Cluster:
         self._refresher.add_done_callback(_log_refresh_failure)
 
     async def close(self) -> None:
-        """End all connections; calls under way end with ``Unavailable``."""
+        """Close all connections. Calls in flight fail with ``Unavailable``."""
         if not self._is_own_loop():
             return
         refresher, self._refresher = self._refresher, None
@@ -302,12 +305,13 @@ class Cluster:
             async with asyncio.TaskGroup() as tasks:
                 for pool, group in groups.items():
                     tasks.create_task(self._ask(pool, group, until))
-        again = [operation for operation in operations if self._should_retry(operation)]
-        if not again:
-            return again, False
+        to_retry = [operation for operation in operations if self._should_retry(operation)]
+        if not to_retry:
+            return to_retry, False
         enough = min(_INSTANT_TRIES, len(self._pools))
-        return again, any(
-            len(operation.tried) >= enough or isinstance(operation.failure, Overloaded) for operation in again
+        return to_retry, any(
+            len(operation.tried) >= enough or isinstance(operation.failure, Overloaded)
+            for operation in to_retry
         )
 
     async def _ask(self, pool: Pool, group: Sequence[Operation], until: float) -> None:
@@ -355,7 +359,7 @@ class Cluster:
         if isinstance(reply, Lost):
             return not (operation.writes and reply.sent)
         if not isinstance(reply, ErrorReply) or isinstance(failure, TooManyRequests):
-            # A rate limit holds at all nodes, and only the caller knows whether to wait.
+            # A rate limit applies on all nodes, and only the caller knows whether to wait.
             return False
         if operation.writes:
             return is_refused(reply)
@@ -367,7 +371,7 @@ class Cluster:
     # The choice of a node.
 
     def _choose(self, operation: Operation) -> Pool:
-        """Return the best preferred node that works and is untried, or else any node that can forward."""
+        """The best healthy and untried preferred node, or else any node that can forward the request."""
         tried, routes, now = operation.tried, self._routes, asyncio.get_running_loop().time()
         if len(tried) >= len(self._pools):
             tried.clear()
@@ -477,7 +481,12 @@ class Cluster:
         request = encode([b"SADIK.LAYOUT", tag.encode()] if tag else [b"SADIK.LAYOUT"])
         unusable = {*pools} - {*self._usable}
         for pool in sorted(
-            pools, key=lambda one: (one.shunned(now), one.site != self._site, one in unusable)
+            pools,
+            key=lambda candidate: (
+                candidate.shunned(now),
+                candidate.site != self._site,
+                candidate in unusable,
+            ),
         ):
             (reply,) = await pool.exchange([request], until=until, writes=False)
             if tag and reply is None:
@@ -502,7 +511,7 @@ class Cluster:
         return reason or "there is no node to ask"
 
     def _adopt(self, routes: Routes, source: Pool) -> None:
-        """Take a layout, unless it is older than the one here: a node may lag behind.
+        """Install a layout, unless it is older than the current one because its sender lags behind.
 
         Raises:
             ProtocolError: The layout is from another cluster, whose node has taken over a known address.
@@ -515,18 +524,20 @@ class Cluster:
             return
         # A conversion keeps the layout's version, so the last answer with the newest version decides.
         self._routes, self.is_exact = routes, routes.is_exact
-        addresses = {place.address for place in routes.places if place.address is not None}
+        addresses = {node.address for node in routes.places if node.address is not None}
         for address in sorted(addresses - self._pools.keys()):
             self._pools[address] = self._pool(address)
-        for address in [one for one in self._pools if one not in addresses and one not in self._seeds]:
+        for address in [
+            known for known in self._pools if known not in addresses and known not in self._seeds
+        ]:
             pool = self._pools.pop(address)
             pool.retire()
             self._retired.append(pool)
         source.site, self._usable = routes.site, []
-        for place in routes.places:
-            if place.address is not None:
-                self._pools[place.address].site = place.site
-            self._usable.append(self._pools[place.address] if place.up and place.address else None)
+        for node in routes.places:
+            if node.address is not None:
+                self._pools[node.address].site = node.site
+            self._usable.append(self._pools[node.address] if node.up and node.address else None)
         self._site = next(
             filter(None, (self._pools[seed].site for seed in self._seeds)), self._site or routes.site
         )
@@ -536,7 +547,7 @@ class Cluster:
         return [pool for _, _, pool in sorted(drawn, key=lambda item: item[:2])]
 
     def pause_s(self, failures: int, pauses: Backoff = _PAUSES) -> float:
-        """A randomised pause after ``failures`` failures in a row."""
+        """The jittered backoff in seconds after ``failures`` consecutive failures."""
         return jittered_ns(pauses.after(failures), self._entropy) / 1e9
 
 

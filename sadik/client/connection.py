@@ -1,7 +1,7 @@
-"""One connection to a node: requests out, replies in, in the same order.
+"""One pipelined RESP connection to a node, owned by a ``Pool``. Replies arrive in request order.
 
-The requests of one turn of the event loop leave in one write. Every request is answered once: with its reply,
-or with ``Lost`` when the connection ends first.
+The requests of one turn of the event loop are sent in one write. Every request gets exactly one result: its
+reply, or ``Lost`` if the connection ends first.
 """
 
 from __future__ import annotations
@@ -141,10 +141,10 @@ class Connection(asyncio.Protocol):
                 raise NotReached(f"{self._address} {reply.reason}")
             if isinstance(reply, ErrorReply):
                 if reply.code == "WRONGPASS":
-                    doubt = doubt_about_secret(greeting.secret or b"")
-                    told = f", which {doubt}" if doubt else ""
+                    suspicion = doubt_about_secret(greeting.secret or b"")
+                    remark = f", which {suspicion}" if suspicion else ""
                     user = "" if greeting.user == b"default" else f" of user {greeting.user.decode()!r}"
-                    raise InvalidRequest(f"{self._address} does not take this secret{user}{told}")
+                    raise InvalidRequest(f"{self._address} does not take this secret{user}{remark}")
                 failure = failure_of(reply)
                 # A full node answers HELLO with "ERR max number of clients reached". That is worth a retry.
                 if isinstance(failure, InvalidRequest) and (reply.code != "ERR" or command[0] != b"HELLO"):
@@ -172,23 +172,23 @@ class Connection(asyncio.Protocol):
         return len(self._waiting)
 
     def waits_since(self) -> float:
-        """The time since which the node is silent with requests pending; now if none is pending."""
+        """The time since which pending requests have waited without any input; now if none is pending."""
         return max(self.heard_at, self._waiting[0].sent_at) if self._waiting else self._loop.time()
 
     def awaited_until(self) -> float:
         """The latest deadline of the pending requests."""
-        return max((one.until for one in self._waiting), default=0.0)
+        return max((request.until for request in self._waiting), default=0.0)
 
     @property
     def unsent(self) -> int:
-        """The requests that leave at the end of this turn."""
+        """The number of requests that will be sent at the end of this turn."""
         return len(self._unsent)
 
     def has_room(self) -> bool:
         return self._unpaused.is_set() and self._unsent_bytes <= self._limits.unsent_bytes_max
 
     async def writable(self) -> None:
-        """Wait until there is room for one more request, or the connection is closed."""
+        """Wait until the send buffer can take another request, or the connection is closed."""
         while not self.has_room():
             if self._unsent_bytes:
                 self._flush()
@@ -244,8 +244,8 @@ class Connection(asyncio.Protocol):
         self._unpaused.set()
 
     def connection_lost(self, error: Exception | None) -> None:
-        told = reason_of(error) if isinstance(error, ssl.SSLError) else error
-        self._end("closed the connection" if error is None else f"was lost: {told}")
+        cause = reason_of(error) if isinstance(error, ssl.SSLError) else error
+        self._end("closed the connection" if error is None else f"was lost: {cause}")
 
     def _end(self, reason: str) -> None:
         if self.closed:
@@ -256,6 +256,6 @@ class Connection(asyncio.Protocol):
         self._unsent.clear()
         waiting, self._waiting = self._waiting, deque()
         sent = len(waiting) - unsent
-        for number, one in enumerate(waiting):
-            one.on_reply(Lost(reason, sent=number < sent))
+        for number, request in enumerate(waiting):
+            request.on_reply(Lost(reason, sent=number < sent))
         self._on_closed(self)

@@ -1,21 +1,23 @@
-"""A session's contexts by key, and the check that its reads are monotonic.
+"""A session's causal context for each key, and the check that its reads are monotonic.
 
-A context has a timestamp for each actor, up to which all events of that actor are known. A read is at least
-as new as an earlier one exactly if its timestamp is at least as high for every actor. Programs treat contexts
-as opaque. This module decodes one format, and accepts a context of any other format without a check.
+A context is a vector clock. Each *entry* is an actor with a timestamp, up to which all writes of that actor
+are known. A read is at least as new as an earlier one exactly if its timestamp is at least as high for every
+actor. Applications treat contexts as opaque. This module decodes one format, and accepts a context in any
+other format without a check. ``session.py`` calls it after every read and write.
 
-A flush removes all events up to its timestamp, the *floor*, which contexts carry. A read may lack those
-events, but a read that does not know of the flush is stale. The floor also rises when the cluster purges
-tombstones (``node/data/purges.py``). A read need not know of that.
+A read may lack entries without being stale, in these cases:
 
-Nodes remove an expired record within seconds, long before the floor reaches it. So for a key with a TTL the
-session also compares values. A read may lack entries once all values under them have expired, unless it shows
-a value that the session has seen replaced, deleted or expired. Replies carry no dots, so a value is
-identified by its write time in milliseconds, and matched to the entries by that time.
-
-In two more cases a context shrinks although nothing is missing. A single node forgets the entries of its
-earlier runs at once, so a session on one node does not compare. And a full context keeps only its newest
-entries, so a missing entry does not count if it is older than all of these.
+- **Flushes and purges.** Flushing a bucket removes all writes up to its flush timestamp, which contexts carry
+  as ``floor``. A read may lack those writes, but a read that does not know of the flush is stale. ``floor``
+  also rises when the cluster purges tombstones (``node/data/purges.py``), and a read need not know of that.
+- **Expiry.** Nodes remove an expired record within seconds, long before ``floor`` reaches it. So for a key
+  with a TTL, the session also compares values. A read may lack entries once all values that they cover have
+  expired, unless it returns a value that the session has seen replaced, deleted or expired. Replies carry no
+  dots, so a value is identified by its write time in milliseconds, and matched to the entries by that time.
+- **A single node** forgets the entries from before its restarts at once, so a session does not compare reads
+  in a single-node cluster.
+- **A full context** keeps only its newest entries, so a missing entry does not count if it is older than all
+  of these.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ class SeenValue(NamedTuple):
     Attributes:
         written_ms: The write time, which identifies the value.
         expires_ms: The expiry time; infinite without a TTL, or DEFAULT_TTL.
-        entries: Those of the reply that has shown the value. One of them covers it.
+        entries: The vector clock of the reply that returned the value. One of its entries covers the value.
     """
 
     written_ms: int
@@ -54,8 +56,9 @@ class Seen(NamedTuple):
     """The writes of a key that a session has seen.
 
     Attributes:
-        entries, floor: The latest timestamp of each actor, never mutated; and the context's floor, or 0.
-        values: The live values under the entries.
+        entries: The vector clock: the latest timestamp of each actor. Never mutated.
+        floor: The context's flush or purge timestamp, or 0.
+        values: The live values that the entries cover.
         has_ttl: Whether the key has had a TTL.
     """
 
@@ -105,14 +108,15 @@ class Contexts:
         known, new = self.seen(key), seen_in(reply)
         missing = _missing(new, known)
         if known is before or not (missing or _lacks_flush(new, known)):
-            # The entries of expired values stay, because a stale replica may still have what they replaced.
+            # Keep the entries of expired values, because a stale replica may still have what those values
+            # replaced.
             kept = Seen(missing, has_ttl=known.has_ttl)
             self._keep(key, reply.context, _merged(kept, new))
 
     def on_write(self, key: bytes, written: Seen, context: bytes) -> None:
         """Keep the context of a write, and add ``written`` to what the session has seen."""
         known = self.seen(key)
-        # The write has replaced all values, except those under entries that its context lacks.
+        # The write has replaced all values, except those covered by entries that its context lacks.
         values = tuple(
             value
             for value in known.values
@@ -145,28 +149,28 @@ def covers(context: bytes, seen: Seen) -> bool:
 
 
 def stale_until_ms(reply: Reply, seen: Seen, default_ttl_ms: int) -> float:
-    """Return the nodes' time from which expiry explains all that a read lacks of ``seen``.
+    """Return the cluster time until which a read counts as stale, given what the session has ``seen``.
 
-    It is 0 if the read is not stale, and infinite if it is stale at any time. Otherwise it is the latest
-    expiry time of the values that the session has seen and the read lacks.
+    The result is 0 if the read is not stale, and infinite if expiry cannot explain what it lacks. Otherwise
+    it is the latest expiry time of the values that the session has seen and the read lacks.
     """
     if covers(reply.context, seen):
         return 0
-    shown = seen_in(reply)
-    if not seen.has_ttl or _lacks_flush(shown, seen) or _shows_removed_value(shown, seen):
+    observed = seen_in(reply)
+    if not seen.has_ttl or _lacks_flush(observed, seen) or _shows_removed_value(observed, seen):
         return math.inf
     expiry_times = [
         value.written_ms + default_ttl_ms if value.expires_ms == DEFAULT_TTL else value.expires_ms
-        for value in _missing_values(shown, seen)
+        for value in _missing_values(observed, seen)
     ]
     return max(expiry_times, default=0)
 
 
-def _missing_values(shown: Seen, seen: Seen) -> list[SeenValue]:
-    """Return the values of ``seen`` that may lie under a missing entry, and that a read does not show."""
-    last_missing_ms = _last_missing_ms(shown, seen)
-    # A shown value from the millisecond of the last missing entry may be another actor's, so it is ignored.
-    shown_times = _write_times(shown) - {last_missing_ms}
+def _missing_values(observed: Seen, seen: Seen) -> list[SeenValue]:
+    """Return the values of ``seen`` that the read lacks, and that a missing entry may cover."""
+    last_missing_ms = _last_missing_ms(observed, seen)
+    # A returned value from the millisecond of the last missing entry may be another actor's, so ignore it.
+    shown_times = _write_times(observed) - {last_missing_ms}
     return [
         value
         for value in seen.values
@@ -174,45 +178,46 @@ def _missing_values(shown: Seen, seen: Seen) -> list[SeenValue]:
     ]
 
 
-def _last_missing_ms(shown: Seen, seen: Seen) -> int:
-    """Return the time of the newest missing entry, or 0. No later value lies under a missing entry."""
-    return stamp_ms(max(_missing(shown, seen).values(), default=0))
+def _last_missing_ms(observed: Seen, seen: Seen) -> int:
+    """Return the time of the newest missing entry, or 0. No missing entry covers a later value."""
+    return stamp_ms(max(_missing(observed, seen).values(), default=0))
 
 
 def _write_times(seen: Seen) -> set[int]:
     return {value.written_ms for value in seen.values}
 
 
-def _missing(shown: Seen, seen: Seen) -> dict[int, int]:
+def _missing(observed: Seen, seen: Seen) -> dict[int, int]:
     """Return the entries of ``seen`` that an answer lacks, unless a flush or a purge explains that."""
-    entries = shown.entries
+    entries = observed.entries
     if entries == seen.entries:
         return {}
-    # A full context may have left out the oldest.
+    # A full context may have left out its oldest entries.
     oldest = min(entries.values()) if len(entries) >= format_.ENTRIES_MAX else 0
     return {
         actor: timestamp
         for actor, timestamp in seen.entries.items()
-        if timestamp > max(entries.get(actor, 0), shown.floor) and (actor in entries or timestamp >= oldest)
+        if timestamp > max(entries.get(actor, 0), observed.floor)
+        and (actor in entries or timestamp >= oldest)
     }
 
 
-def _lacks_flush(shown: Seen, seen: Seen) -> bool:
-    return shown.floor < seen.floor and format_.is_flush(seen.floor)
+def _lacks_flush(observed: Seen, seen: Seen) -> bool:
+    return observed.floor < seen.floor and format_.is_flush(seen.floor)
 
 
-def _shows_removed_value(shown: Seen, seen: Seen) -> bool:
+def _shows_removed_value(observed: Seen, seen: Seen) -> bool:
     """Return True if a read shows a value that the session has seen replaced, deleted or expired.
 
     Such a value is not among the session's live values, and is not from a write that is new to the session.
     """
-    unknown_times = _write_times(shown) - _write_times(seen)
-    return any(not _may_be_new(written_ms, shown, seen) for written_ms in unknown_times)
+    unknown_times = _write_times(observed) - _write_times(seen)
+    return any(not _may_be_new(written_ms, observed, seen) for written_ms in unknown_times)
 
 
-def _may_be_new(written_ms: int, shown: Seen, seen: Seen) -> bool:
-    """Return True if a write time lies among the events of some actor that only ``shown`` covers."""
-    for actor, timestamp in shown.entries.items():
+def _may_be_new(written_ms: int, observed: Seen, seen: Seen) -> bool:
+    """Return True if a write time falls in a range of some actor that only ``observed`` covers."""
+    for actor, timestamp in observed.entries.items():
         known = seen.entries.get(actor, 0)
         known_ms, last_ms = stamp_ms(known), stamp_ms(timestamp)
         # The actor's last event is new even if it shares its millisecond with the last known one.
@@ -234,7 +239,10 @@ def _merged(before: Seen, new: Seen) -> Seen:
 def seen_in(reply: Reply) -> Seen:
     """The writes that a read shows."""
     seen = seen_by(reply.context)
-    values = [SeenValue(one.stamp_ms, one.expires_at_ms or math.inf, seen.entries) for one in reply.siblings]
+    values = [
+        SeenValue(sibling.stamp_ms, sibling.expires_at_ms or math.inf, seen.entries)
+        for sibling in reply.siblings
+    ]
     return _with_values(seen, values)
 
 
@@ -253,7 +261,7 @@ def seen_after(context: bytes, *, is_delete: bool, ttl_ms: int | None) -> Seen:
 
 
 def _with_values(seen: Seen, values: list[SeenValue]) -> Seen:
-    has_ttl = any(one.expires_ms < math.inf for one in values) or any(map(_is_ephemeral, seen.entries))
+    has_ttl = any(value.expires_ms < math.inf for value in values) or any(map(_is_ephemeral, seen.entries))
     return Seen(seen.entries, seen.floor, tuple(values), has_ttl)
 
 

@@ -1,4 +1,4 @@
-"""Every limit and time of a client, each with its reason."""
+"""The limits and timeouts of a client, each with its reason."""
 
 from __future__ import annotations
 
@@ -14,17 +14,18 @@ class Limits:
     """The limits of a client. Sizes are in bytes, times are in milliseconds, and all are positive.
 
     Attributes:
-        timeout_ms: One call, all its attempts together. Longer than what a node gives a request by default,
-            so that the node's answer ("refused", "unknown") arrives rather than nothing.
+        timeout_ms: The timeout of one call, over all its attempts. It exceeds a node's default request
+            timeout, so that the client learns from the node whether a write was rejected or has an unknown
+            outcome.
         attempt_timeout_ms: A read is retried at another node after this much silence. A write is never
             retried then, because it may have been applied. The client also polls for a changed layout
             at this interval.
-        connect_timeout_ms: To open a connection, hello included.
-        refresh_interval_ms: Age at which the layout is asked for again (Dynamo 6.4).
+        connect_timeout_ms: The timeout for opening a connection, including the handshake.
+        refresh_interval_ms: The interval at which the layout is fetched again (Dynamo 6.4).
         connections_max: Connections to one node. The gets of one turn share a connection, and so do the
             puts. Other requests take an idle one, because a node answers each connection in order.
-        in_flight_max: Requests to one node that are not answered yet; further ones wait their turn.
-        unsent_bytes_max: Bytes that one connection holds for a node that does not read; further requests
+        in_flight_max: Unanswered requests to one node; further ones wait.
+        unsent_bytes_max: Bytes that one connection buffers for a node that does not read; further requests
             wait.
         session_keys_max: The keys whose contexts a session keeps. It forgets the least recently used key
             first.

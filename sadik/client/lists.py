@@ -18,7 +18,7 @@ _PAUSE_S: Final = 0.1
 
 
 class List(Handle):
-    """A list. No push is lost, but in a split both sides may pop the same element."""
+    """A list. No push is lost, but both sides of a network partition may pop the same element."""
 
     async def push_left(self, *elements: Key) -> int:
         """Add elements at the left end, one after the other. Returns the new length."""
@@ -81,7 +81,9 @@ class Queue(Handle):
                     yield job
 
     async def pages(self) -> AsyncGenerator[list[bytes]]:
-        """The next job, or none after a second without one. A cluster that is down counts as an empty queue.
+        """Yield each job as a one-item list, or an empty list after a second without a job.
+
+        A cluster that is down counts as an empty queue.
 
         The pops have connections of their own, because other requests would wait behind them.
         """

@@ -21,26 +21,26 @@ class Login(NamedTuple):
         Raises:
             InvalidRequest: They contradict each other. The message shows no value, because it may be secret.
         """
-        found: list[Any] = []
-        for name, mine, theirs, default in zip(self._fields, self, other, Login(), strict=True):
-            if default not in (mine, theirs) and mine != theirs:
+        merged: list[Any] = []
+        for name, own_value, other_value, default in zip(self._fields, self, other, Login(), strict=True):
+            if default not in (own_value, other_value) and own_value != other_value:
                 raise InvalidRequest(f"addresses and arguments name more than one {name}")
-            found.append(theirs if mine == default else mine)
-        return Login(*found)
+            merged.append(other_value if own_value == default else own_value)
+        return Login(*merged)
 
 
 def split_login(url: str) -> tuple[str, Login]:
     """The address without its log-in, and the log-in.
 
     Raises:
-        InvalidRequest: A database that is no number, or one beside a bucket.
+        InvalidRequest: The database is not a number, or the URL names both a database and a bucket.
     """
     scheme, separator, rest = url.strip().partition("://")
     if not separator:
         return url, Login()
-    place, _, database = rest.partition("/")
-    given, _, address = place.rpartition("@")
-    user, names_secret, secret = given.partition(":")
+    authority, _, database = rest.partition("/")
+    userinfo, _, address = authority.rpartition("@")
+    user, names_secret, secret = userinfo.partition(":")
     name, names_bucket, bucket = unquote_to_bytes(user).partition(b"~")
     if database and not database.isdecimal():
         raise InvalidRequest("behind the port stands the number of a database; USER~BUCKET names a bucket")

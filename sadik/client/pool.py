@@ -1,4 +1,8 @@
-"""The client's connections to one node, with the node's latency and recent failures."""
+"""The client's connection pool for one node, with the node's latency and recent failures.
+
+``Cluster`` keeps one ``Pool`` per node. Every request in flight takes one *slot* of a semaphore, which
+enforces ``in_flight_max``.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ _PIPELINE_MAX: Final = 256
 
 
 class _Call:
-    """The requests of one ``exchange``. ``unanswered`` has the connection of each by its number."""
+    """The requests of one ``exchange``. ``unanswered`` maps request indexes to their connections."""
 
     __slots__ = ("ended", "replies", "started", "unanswered", "until", "writes")
 
@@ -44,7 +48,7 @@ class Pool:
 
     Attributes:
         in_flight: Requests that are not answered yet.
-        failures: Times in a row that the node was not reached or said nothing.
+        failures: The number of consecutive times that the node was unreachable or did not respond.
         latency_s: The smoothed latency of reads; 0 if the node has not answered any lately.
         site: The node's site; empty if it is unknown, or the cluster has only one.
     """
@@ -78,7 +82,7 @@ class Pool:
     # The node's health.
 
     def shunned(self, now: float) -> bool:
-        """Whether others are asked first: the node failed a moment ago, or owes an answer and is silent."""
+        """Whether to prefer other nodes: this one is in backoff after a failure, or has stopped replying."""
         return now < self._shunned_until or (
             self.in_flight > 0 and now - max(self._heard_at, self._busy_since) >= self._attempt_timeout_s
         )
@@ -102,8 +106,8 @@ class Pool:
     ) -> list[object]:
         """Send requests, and return a reply or ``Lost`` for each, in order.
 
-        Reads of a node that is silent for ``attempt_timeout_ms`` are given up. Writes cannot be retried, so
-        they are waited for.
+        Reads are abandoned if the node is silent for ``attempt_timeout_ms``. Writes cannot be retried, so
+        they wait until the deadline.
 
         Args:
             until: When to give up at the latest, by the event loop's clock.
@@ -112,7 +116,7 @@ class Pool:
             InvalidRequest: The node refuses the log-in or the bucket.
         """
         loop = asyncio.get_running_loop()
-        call, why = _Call(loop.time(), until, writes), ""
+        call, reason = _Call(loop.time(), until, writes), ""
         try:
             for request in requests:
                 connection = self._ready_connection(writes, pipelined)
@@ -128,9 +132,9 @@ class Pool:
                 if pipelined:
                     self._shared[writes] = connection
         except NotReached as error:
-            why = str(error)
+            reason = str(error)
         except TimeoutError:
-            why = f"{self.address} could not be asked in time"
+            reason = f"{self.address} could not be asked in time"
         if call.unanswered:
             call.ended, self._calls[call] = loop.create_future(), None
             self._wake_at(until if writes else min(until, call.started + self._attempt_timeout_s))
@@ -142,7 +146,7 @@ class Pool:
             call.replies[number] = Lost(f"{self.address} does not answer", sent=True)
         if Lost in map(type, call.replies):
             self._on_failure()
-        return call.replies + [Lost(why, sent=False) for _ in requests[len(call.replies) :]]
+        return call.replies + [Lost(reason, sent=False) for _ in requests[len(call.replies) :]]
 
     def _send(self, call: _Call, connection: Connection, request: bytes, now: float) -> None:
         """Send a request whose slot is taken. The reply frees the slot, even if no caller waits any more."""
@@ -170,7 +174,7 @@ class Pool:
             call.end()
 
     def _wake_at(self, due: float) -> None:
-        """Bring the timer forward, which all calls share."""
+        """Make the timer that all calls share fire no later than ``due``."""
         if due < self._timer_due:
             if self._timer is not None:
                 self._timer.cancel()
@@ -259,7 +263,7 @@ class Pool:
                     await self._slots.acquire()
                     return self._ready_connection(writes, pipelined) or await self._connection_with_room()
             now = asyncio.get_running_loop().time()
-            if all(self._is_silent(one, now) for one in self._connections):
+            if all(self._is_silent(connection, now) for connection in self._connections):
                 raise NotReached(f"{self.address} does not answer")
 
     async def _connection_with_room(self) -> Connection:
@@ -270,7 +274,10 @@ class Pool:
         now = asyncio.get_running_loop().time()
         try:
             while self._connections:
-                connection = min(self._connections, key=lambda one: (self._is_silent(one, now), one.pending))
+                connection = min(
+                    self._connections,
+                    key=lambda candidate: (self._is_silent(candidate, now), candidate.pending),
+                )
                 await connection.writable()
                 if not connection.closed:
                     return connection

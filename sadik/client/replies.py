@@ -1,4 +1,4 @@
-"""An incremental parser for replies in RESP2 and RESP3. The kernel only parses requests.
+"""The client's incremental parser for RESP2 and RESP3 replies. The RESP kernel parses only requests.
 
 Bulk and simple strings are ``bytes``; integers, doubles, big numbers and booleans are what they are in
 Python, null is None; arrays and sets are lists, maps dicts; an error is an ``ErrorReply``, and never raised
@@ -73,7 +73,7 @@ class Parser:
     """Parses the replies of one connection.
 
     Args:
-        reply_bytes_max: A reply that takes more, items counted with ITEM_BYTES each, is an error.
+        reply_bytes_max: The size limit of one reply. Each item counts ``ITEM_BYTES`` extra.
 
     Attributes:
         on_push: Takes the items of each push, before ``feed`` returns the replies around it.

@@ -58,9 +58,9 @@ class NodeAddress:
     """A node of the layout.
 
     Attributes:
-        address: Where clients reach it, None when nobody knows.
-        up: The node that sent the layout reaches it, and has not demoted it.
-        hint: The number by which a context names it.
+        address: The address for clients; None if it is unknown.
+        up: The node that sent the layout can reach this node, and has not demoted it.
+        hint: The number that identifies the node in a context (``node_hint``).
     """
 
     node: NodeId
@@ -76,15 +76,16 @@ class Routes:
     Attributes:
         cluster: The id of the cluster.
         version: Rises with every change of the layout.
-        places: The nodes, by their numbers.
-        node_count: Number of nodes. A node has a place for each of its processes.
-        partitions: Q, a power of two.
-        is_exact: The client's bucket is exact.
-        has_resolver: The client's bucket has another resolver than the default.
+        places: The nodes, indexed by node number. A multi-process node has one entry per process.
+        node_count: The number of distinct nodes.
+        partitions: The number of partitions (Dynamo's Q), a power of two.
+        is_exact: The client's bucket is strongly consistent.
+        has_resolver: The client's bucket has a resolver other than the default.
         preferred: The nodes to ask for each partition, in the cluster's order; empty before version 0.6.0.
         site: The site of the node that sent the layout; empty if there is only one.
         is_local: The bucket's requests must stay in their client's site.
-        tag: With it, a node sends the layout only if that has changed; empty before version 0.6.0.
+        tag: Works like an ETag: given it, a node sends the layout only after a change. Empty before version
+            0.6.0.
         ttl_ms: The bucket's default TTL; None without one, and before version 0.7.0.
     """
 
@@ -114,7 +115,7 @@ class Routes:
         self,
         version: int,
         partitions: int,
-        places: tuple[NodeAddress, ...],
+        nodes: tuple[NodeAddress, ...],
         width: int,
         assignment: array[int],
         cluster: str = "",
@@ -147,8 +148,8 @@ class Routes:
         self.has_resolver = has_resolver
         self.version = version
         self.partitions = partitions
-        self.places = places
-        self.node_count = len({node_of(place.node) for place in places})
+        self.places = nodes
+        self.node_count = len({node_of(node.node) for node in nodes})
         self.preferred: list[list[int]] = []
         self.site, self.is_local, self.tag = "", False, ""
         self.ttl_ms: int | None = None
@@ -166,43 +167,47 @@ class Routes:
         if not isinstance(document, bytes):
             raise ProtocolError("the node's answer is not that of SADIK.LAYOUT")
         try:
-            found = msgspec.json.decode(document, type=_Document)
+            layout = msgspec.json.decode(document, type=_Document)
         except DECODE_ERRORS as error:
             raise ProtocolError(f"not a layout: {error}") from None
         assignment = array("H")
-        partitions, width = found.partitions, found.width
+        partitions, width = layout.partitions, layout.width
         if not 1 <= partitions <= PARTITIONS_MAX or partitions & (partitions - 1) or width < 0:
             raise ProtocolError(f"a layout of {partitions} partitions, {width} nodes each")
-        if len(found.assignment) != partitions * width * assignment.itemsize:
-            raise ProtocolError(f"a layout whose assignment has {len(found.assignment)} bytes")
-        assignment.frombytes(found.assignment)
+        if len(layout.assignment) != partitions * width * assignment.itemsize:
+            raise ProtocolError(f"a layout whose assignment has {len(layout.assignment)} bytes")
+        assignment.frombytes(layout.assignment)
         if sys.byteorder == "big":
             assignment.byteswap()
-        if len(found.preferred) not in (0, partitions):
-            raise ProtocolError(f"a layout with preferred nodes for {len(found.preferred)} partitions")
-        if not {*assignment}.union(*found.preferred) <= {*range(len(found.nodes))}:
+        if len(layout.preferred) not in (0, partitions):
+            raise ProtocolError(f"a layout with preferred nodes for {len(layout.preferred)} partitions")
+        if not {*assignment}.union(*layout.preferred) <= {*range(len(layout.nodes))}:
             raise ProtocolError("a layout that assigns a partition to a node it does not have")
-        places = tuple(
+        nodes = tuple(
             NodeAddress(
-                NodeId(it.node), _address(it.resp), it.up and not it.demoted, node_hint(it.node), it.site
+                NodeId(node.node),
+                _address(node.resp),
+                node.up and not node.demoted,
+                node_hint(node.node),
+                node.site,
             )
-            for it in found.nodes
+            for node in layout.nodes
         )
         routes = cls(
-            found.version,
+            layout.version,
             partitions,
-            places,
+            nodes,
             width,
             assignment,
-            found.cluster_id,
-            found.placement,
-            is_exact=found.consistent,
-            partition=None if found.partition is None else found.partition % partitions,
-            has_resolver=bool(found.resolver),
-            hash_label=found.hash,
+            layout.cluster_id,
+            layout.placement,
+            is_exact=layout.consistent,
+            partition=None if layout.partition is None else layout.partition % partitions,
+            has_resolver=bool(layout.resolver),
+            hash_label=layout.hash,
         )
-        routes.preferred, routes.site, routes.is_local = found.preferred, found.site, found.local
-        routes.tag, routes.ttl_ms = found.tag, found.ttl_ms
+        routes.preferred, routes.site, routes.is_local = layout.preferred, layout.site, layout.local
+        routes.tag, routes.ttl_ms = layout.tag, layout.ttl_ms
         return routes
 
     def primaries_of(self, bucket: bytes, key: bytes, digest: bytes) -> array[int]:

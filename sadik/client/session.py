@@ -1,15 +1,16 @@
 """Sessions: sequences of reads and writes that remember the context of each key.
 
-A write hands back the context of the last read of its key, so it replaces what that read saw and nothing
-else; a value that somebody else wrote meanwhile stays beside it. A read that shows less than the session has
-seen is tried again at other nodes, and reported as ``StaleRead`` if that does not help in time.
+A write passes back the context of the last read of its key, so it replaces exactly what that read saw. A
+value that another client wrote meanwhile stays as a sibling. Sessions guarantee monotonic reads
+(``contexts.py``): a read that is older than what the session has seen is retried on other nodes, and raises
+``StaleRead`` if that does not help in time.
 
 Only one task should use a session at a time. Otherwise one task's write would send the context of another
-task's read. Tasks take a session each (``Client.session``), which costs nothing, or pass the context of their
-own read.
+task's read. Give each task its own session (``Client.session``), which costs nothing, or pass the context of
+the task's own read explicitly.
 
-A read of an exact bucket shows all acknowledged writes, so the session takes it as it is. Only a read with
-``r=1`` may show less than the session has seen. The session then reads again without ``r``.
+A read of a strongly consistent bucket reflects all acknowledged writes, so the session does not check it.
+Only a read with ``r=1`` may be stale there. The session then reads again without ``r``.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _Answer = TypeVar("_Answer")
 
 _PAUSES: Final = Backoff(20, 500)
 _STALE_READS_MAX: Final = 2
-"""After this many stale reads of a key the layout is refreshed: the bucket may have become exact."""
+"""After this many stale reads the layout is refreshed: the bucket may now be strongly consistent."""
 _STALE: Final = "the cluster shows less of this key than this session has seen before"
 _OPTION_MAX: Final = 1 << 48
 
@@ -50,16 +51,16 @@ Change: TypeAlias = Callable[[bytes | None], bytes | str | Awaitable[bytes | str
 class Session:
     """Reads and writes keys, and remembers their contexts. ``Client.session`` makes one.
 
-    Keys and values are bytes or text (its UTF-8); a key has at most 65535 bytes. Options of a call: ``r``,
-    ``w``, ``pr``, ``pw`` replace the bucket's quorums, ``r`` and ``w`` also by ``"local"`` or ``"each"``: a
-    majority in the near site, or in all sites. ``ttl_ms`` is how long a value lives; ``timeout_ms``
-    is how long the call may take, all attempts together. Give that rather than ``asyncio.timeout``: a write
-    that is cancelled has an unknown outcome, and its caller gets no error that says so.
+    Keys and values are bytes, or text that is encoded in UTF-8. A key has at most 65535 bytes. The options
+    ``r``, ``w``, ``pr`` and ``pw`` override the bucket's quorums. ``r`` and ``w`` may also be ``"local"`` or
+    ``"each"``: a majority in the nearest site, or in every site. ``ttl_ms`` is the value's TTL.
+    ``timeout_ms`` limits the call, over all its attempts. Prefer it to ``asyncio.timeout``: a cancelled write
+    has an unknown outcome, and its caller gets no error that says so.
 
     Every call raises:
         InvalidRequest: The caller's fault (``InvalidContext``, ``LimitReached``); nothing was changed.
-        Unavailable: The cluster cannot do it now; ``maybe_applied`` tells a write that surely did not happen
-            from one that nobody knows of.
+        Unavailable: The cluster cannot serve the call now. ``maybe_applied`` is False if a write certainly
+            did not happen, and True if its outcome is unknown.
         SadikError: Anything else a node reports, as the class of its code.
     """
 
@@ -106,28 +107,30 @@ class Session:
         operations = [self._read_operation(name, extra, may_be_old=may_be_old) for name in names]
         # A read need not show writes that the session sees only after the read has begun.
         seen_by_key = [self._contexts.seen(name) for name in names]
-        found: list[Reply | SadikError] = [_NOT_RUN] * len(names)
+        results: list[Reply | SadikError] = [_NOT_RUN] * len(names)
         left = list(range(len(names)))
         reads = 0
         while True:
             await self._cluster.run([operations[number] for number in left], until)
             now_ms = None
             for number in left:
-                judged, stale_before_ms = self._read_result(operations[number], seen_by_key[number])
+                outcome, stale_before_ms = self._read_result(operations[number], seen_by_key[number])
                 if now_ms is None and 0 < stale_before_ms < math.inf:
                     now_ms = await self._cluster_time_ms(operations[number], until)
-                if isinstance(judged, Reply) and stale_before_ms > (now_ms or 0):
+                if isinstance(outcome, Reply) and stale_before_ms > (now_ms or 0):
                     self._cluster.stale += 1
-                    judged = StaleRead(_STALE, judged)
+                    outcome = StaleRead(_STALE, outcome)
                 # A stale answer is more useful than the failure of the next node.
-                if isinstance(judged, (Reply, StaleRead)) or not isinstance(found[number], StaleRead):
-                    found[number] = judged
-            left = [number for number in left if isinstance(found[number], StaleRead)]
+                if isinstance(outcome, (Reply, StaleRead)) or not isinstance(results[number], StaleRead):
+                    results[number] = outcome
+            left = [number for number in left if isinstance(results[number], StaleRead)]
             if not left:
                 break
             loop = asyncio.get_running_loop()
-            if self._cluster.is_exact and (old := [one for one in left if operations[one].may_be_old]):
-                for number in old:
+            if self._cluster.is_exact and (
+                weak_reads := [position for position in left if operations[position].may_be_old]
+            ):
+                for number in weak_reads:
                     operations[number] = self._read_operation(names[number], (), may_be_old=False)
                 if loop.time() < until and self._cluster.is_open:
                     continue
@@ -138,12 +141,12 @@ class Session:
             if loop.time() + pause_s >= until or not self._cluster.is_open:
                 break
             await asyncio.sleep(pause_s)
-        for name, one, operation, seen in zip(names, found, operations, seen_by_key, strict=True):
-            if isinstance(one, Reply) and self._checks_staleness(operation):
-                self._contexts.on_read(name, one, seen)
-            elif isinstance(one, Reply):
-                self._contexts.replace(name, seen_in(one), one.context)
-        return dict(zip(keys, found, strict=True))
+        for name, result, operation, seen in zip(names, results, operations, seen_by_key, strict=True):
+            if isinstance(result, Reply) and self._checks_staleness(operation):
+                self._contexts.on_read(name, result, seen)
+            elif isinstance(result, Reply):
+                self._contexts.replace(name, seen_in(result), result.context)
+        return dict(zip(keys, results, strict=True))
 
     async def _cluster_time_ms(self, read: Operation, until: float) -> int:
         """Ask a replica of a key for its time, because the client's clock may be wrong. 0 if that fails."""
@@ -163,7 +166,7 @@ class Session:
         )
 
     def _checks_staleness(self, operation: Operation) -> bool:
-        """Whether an answer may show less than the session has seen."""
+        """Whether the reply to an operation must be checked for monotonicity."""
         is_exact = self._cluster.is_exact and not operation.may_be_old
         return self._monotonic and not self._cluster.alone and not is_exact
 
@@ -196,12 +199,12 @@ class Session:
         """Replace the values that ``context`` has seen. Returns the new context, or None if siblings remain.
 
         Args:
-            context: The context of a ``Reply`` or of an earlier write. The default is that of the last answer
-                about this key in this session. ``b""``, and a key of which the session has seen nothing,
-                replaces nothing: a value that is there becomes a sibling. In an exact bucket a write always
-                replaces the value.
-            only: A condition, for exact buckets. The key must have no value (``"new"``), any value
-                (``"known"``), or exactly the state that ``context`` has seen (``"unchanged"``).
+            context: The context of a ``Reply`` or of an earlier write. The default is that of this session's
+                last reply for the key. With ``b""``, or if the session has not seen the key, the write
+                replaces nothing, and an existing value becomes a sibling. In a strongly consistent bucket a
+                write always replaces the value.
+            only: A condition, for strongly consistent buckets. The key must have no value (``"new"``), any
+                value (``"known"``), or exactly the state that ``context`` has seen (``"unchanged"``).
         Raises:
             ConditionFailed: The condition does not hold.
         """
@@ -221,7 +224,7 @@ class Session:
         """Write many keys at once. The writes are independent: they have no order, and are not atomic.
 
         Raises:
-            ManyFailed: Some keys failed; it says which, and holds what the others gave.
+            ManyFailed: Some keys failed. It has their errors, and the results of the other keys.
         """
         options = {"W": w, "PW": pw, "TTL_MS": ttl_ms}
         payloads = {key: _payload(value) for key, value in by_key(values, "values").items()}
@@ -258,7 +261,7 @@ class Session:
         """Delete many keys at once. The deletes are independent, like the writes of ``put_many``.
 
         Raises:
-            ManyFailed: Some keys failed; it says which, and holds what the others gave.
+            ManyFailed: Some keys failed. It has their errors, and the results of the other keys.
         """
         gone = dict.fromkeys(several(keys, "keys"))
         return _all_results(
@@ -273,9 +276,10 @@ class Session:
         ttl_ms: int | None = None,
         timeout_ms: int | None = None,
     ) -> bytes | None:
-        """Replace the value of a key in an exact bucket by ``function(value)``, and return the new value.
+        """Replace the value of a key by ``function(value)`` with compare-and-set, and return the new value.
 
-        If another client changes the key in between, the call reads the key and runs ``function`` again.
+        The bucket must be strongly consistent. If another client changes the key in between, the call reads
+        the key and runs ``function`` again.
 
         Args:
             function: Gets None for a key without a value, and returns None to delete the key. It may be
@@ -344,10 +348,10 @@ class Session:
         except asyncio.CancelledError as cancelled:
             cancelled.add_note(f"the write {MAYBE_APPLIED}; timeout_ms ends a call with an error that tells")
             raise
-        found: dict[Key, bytes | SadikError | None] = {}
+        results: dict[Key, bytes | SadikError | None] = {}
         for key, operation in zip(payloads, operations, strict=True):
-            found[key] = self._write_result(operation, payloads[key] is None, options.get("TTL_MS"))
-        return found
+            results[key] = self._write_result(operation, payloads[key] is None, options.get("TTL_MS"))
+        return results
 
     def _write_operation(
         self, name: bytes, payload: bytes | None, context: bytes | None, extra: Sequence[bytes]
@@ -430,7 +434,7 @@ def new_value(result: Any) -> bytes | None:
 
 def _options(options: Mapping[str, Quorum | None]) -> list[bytes]:
     """Check the options of a call, and encode them as pairs of command arguments."""
-    found: list[bytes] = []
+    arguments: list[bytes] = []
     for name, number in options.items():
         if number is None:
             continue
@@ -439,21 +443,21 @@ def _options(options: Mapping[str, Quorum | None]) -> list[bytes]:
             type(number) is not int or not 1 <= number <= _OPTION_MAX
         ):
             raise InvalidRequest(f"{name.lower()} must be a positive whole number{by_site}, not {number!r}")
-        found += (name.encode(), str(number).encode())
-    return found
+        arguments += (name.encode(), str(number).encode())
+    return arguments
 
 
-def _single_result(found: Mapping[Key, _Answer | SadikError]) -> _Answer:
-    (answer,) = found.values()
+def _single_result(results: Mapping[Key, _Answer | SadikError]) -> _Answer:
+    (answer,) = results.values()
     if isinstance(answer, SadikError):
         raise copy_error(answer)
     return answer
 
 
-def _all_results(found: Mapping[Key, _Answer | SadikError]) -> dict[Key, _Answer]:
+def _all_results(results: Mapping[Key, _Answer | SadikError]) -> dict[Key, _Answer]:
     done: dict[Key, _Answer] = {}
     failed: dict[Key, SadikError] = {}
-    for key, answer in found.items():
+    for key, answer in results.items():
         if isinstance(answer, SadikError):
             failed[key] = answer
         else:

@@ -1,9 +1,9 @@
-"""Counters, sets, maps and sorted sets. Many clients may change them at once, without reading first.
+"""Handles on CRDT counters, sets, maps and sorted sets, which many clients may change concurrently.
 
-A handle is made by ``Session.counter`` and its like, and costs nothing. Each call is one command to a node,
-tried again as ``Cluster`` says: a change that may have been made is reported and never sent twice, so no
-increment counts double. These values have no context, and their reads are not compared with what the session
-has seen.
+``Session.counter`` and similar methods create a handle, which costs nothing. Each call sends one command to a
+node, with the retry rules of ``Cluster``: a write that may have been applied is reported and never sent
+twice, so no increment counts double. These values have no context, and their reads are not checked for
+monotonicity.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ _PAGE: Final = b"1000"
 class Handle:
     """The base class of handles on counters and collections. A handle stands for one key.
 
-    Every call raises ``InvalidRequest`` where the key holds a value of another type, and else what the calls
-    of ``Session`` raise.
+    Every call raises ``InvalidRequest`` if the key holds a value of another type, and otherwise the same
+    errors as the calls of ``Session``.
 
     Attributes:
         key: Its name.
@@ -59,7 +59,7 @@ class Handle:
         """Let the key expire after ``ttl_ms``. Returns False if the key does not exist.
 
         Args:
-            keep: An expiry that it has already stays, and the answer is False.
+            keep: If the key already has an expiry, keep it and return False.
         """
         check_whole(ttl_ms, "ttl_ms", least=1)
         return await self._write(bool, b"PEXPIRE", b"%d" % ttl_ms, *([b"NX"] if keep else []))
@@ -69,7 +69,7 @@ class Handle:
         return await self._write(bool, b"PERSIST")
 
     async def ttl_ms(self) -> int | None:
-        """How long the key will live; None where it has no expiry, or does not exist."""
+        """The remaining TTL of the key; None if it has no expiry, or does not exist."""
         left = await self._read(int, b"PTTL")
         return left if left >= 0 else None
 
@@ -148,7 +148,7 @@ class Counter(Handle):
 class Set(Handle):
     """A set. An add wins over a concurrent remove.
 
-    ``async for`` goes through the members in pages: those that are there all the time come at least once.
+    ``async for`` scans the members in pages. A member that exists throughout is returned at least once.
     """
 
     async def add(self, *members: Key) -> int:
@@ -164,8 +164,8 @@ class Set(Handle):
 
     async def contains_many(self, members: Iterable[Key]) -> dict[Key, bool]:
         asked = list(several(members, "members"))
-        found = await self._read(list[bool], b"SMISMEMBER", *_names(asked)) if asked else []
-        return dict(zip(asked, found, strict=True))
+        flags = await self._read(list[bool], b"SMISMEMBER", *_names(asked)) if asked else []
+        return dict(zip(asked, flags, strict=True))
 
     async def size(self) -> int:
         return await self._read(int, b"SCARD")
@@ -180,7 +180,7 @@ class Set(Handle):
         return await self._read(set[bytes], b"SRANDMEMBER", b"%d" % count)
 
     async def pop(self, count: int = 1) -> set[bytes]:
-        """Remove and return random members. In a split both sides may get the same member."""
+        """Remove and return random members. Both sides of a network partition may get the same one."""
         check_whole(count, "count")
         return await self._write(set[bytes], b"SPOP", b"%d" % count)
 
@@ -209,8 +209,8 @@ class Set(Handle):
 class Map(Handle):
     """Fields with a value each. The newest write of a field wins, and concurrent increments add up.
 
-    ``async for`` goes through the names of the fields, ``items`` through names and values, both in pages:
-    fields that are there all the time come at least once.
+    ``async for`` scans the field names, and ``items`` scans names and values, both in pages. A field that
+    exists throughout is returned at least once.
     """
 
     async def get(self, field: Key) -> bytes | None:
@@ -219,8 +219,8 @@ class Map(Handle):
     async def get_many(self, fields: Iterable[Key]) -> dict[Key, bytes | None]:
         asked = list(several(fields, "fields"))
         names = _names(asked, "a field")
-        found = await self._read(list[bytes | None], b"HMGET", *names) if names else []
-        return dict(zip(asked, found, strict=True))
+        values = await self._read(list[bytes | None], b"HMGET", *names) if names else []
+        return dict(zip(asked, values, strict=True))
 
     async def set(self, field: Key, value: Key) -> bool:
         """Set a field. Returns whether it is new."""
@@ -314,8 +314,8 @@ class SortedSet(Handle):
 
     async def score_many(self, members: Iterable[Key]) -> dict[Key, float | None]:
         asked = list(several(members, "members"))
-        found = await self._read(list[float | None], b"ZMSCORE", *_names(asked)) if asked else []
-        return dict(zip(asked, found, strict=True))
+        scores = await self._read(list[float | None], b"ZMSCORE", *_names(asked)) if asked else []
+        return dict(zip(asked, scores, strict=True))
 
     async def contains(self, member: Key) -> bool:
         return await self.score(member) is not None
@@ -366,7 +366,7 @@ class SortedSet(Handle):
     async def pop_lowest(self, count: int = 1) -> list[tuple[bytes, float]]:
         """Remove and return the members with the lowest scores.
 
-        In a split both sides may get the same one.
+        Both sides of a network partition may get the same member.
         """
         check_whole(count, "count")
         return await self._write(_PAIRS, b"ZPOPMIN", b"%d" % count)
@@ -405,7 +405,7 @@ def _converted(reply: object, kind: type[_Answer]) -> _Answer:
 
 
 def _names(given: Iterable[Key], what: str = "a member") -> list[bytes]:
-    return [as_bytes(one, what) for one in given]
+    return [as_bytes(name, what) for name in given]
 
 
 def check_whole(number: int, what: str, least: int = 1) -> None:

@@ -1,4 +1,4 @@
-"""The rounds of ``Session.update``. Each round reads a key, and writes it if nobody else has changed it."""
+"""The compare-and-set loop of ``Session.update``. Each round reads a key, and writes it if unchanged."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sadik.env.backoff import Backoff
 from sadik.errors import ConditionFailed, Unavailable
 
 Only: TypeAlias = Literal["new", "known", "unchanged"]
-"""The condition of a write in an exact bucket."""
+"""The condition of a write in a strongly consistent bucket."""
 Read: TypeAlias = Callable[[float], Awaitable[Reply]]
 """Reads the key before a deadline."""
 Write: TypeAlias = Callable[[bytes | None, bytes, Only, float], Awaitable[object]]
@@ -20,7 +20,7 @@ Write: TypeAlias = Callable[[bytes | None, bytes, Only, float], Awaitable[object
 
 _PAUSES: Final = Backoff(2, 200)
 _SPARE_S: Final = 0.05
-"""A round begins only with this much time left. A write that meets the deadline has an unknown outcome."""
+"""A round starts only with this much time to spare. A write that times out has an unknown outcome."""
 
 
 class Update:

@@ -17,10 +17,10 @@ _Arguments = ParamSpec("_Arguments")
 
 
 class Waiting:
-    """The base of blocking wrappers. ``twin`` is the asynchronous object, which lives in ``thread``."""
+    """The base of blocking wrappers. ``wrapped`` is the asynchronous object, which lives in ``thread``."""
 
-    def __init__(self, twin: Any, thread: LoopThread) -> None:
-        self._twin = twin
+    def __init__(self, wrapped: Any, thread: LoopThread) -> None:
+        self._twin = wrapped
         self._thread = thread
 
 
@@ -41,7 +41,7 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        """Held while work is handed over, so that none is handed to a loop that has ended."""
+        """Held while work is submitted, so that none is submitted to a loop that has ended."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._process = 0
