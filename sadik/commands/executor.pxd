@@ -60,7 +60,7 @@ cdef class Executor:
     cdef _finish(self, Pipeline pipeline)
     @cython.locals(job=Job, count=Py_ssize_t, succeeded=Py_ssize_t, command=Command, last=Command)
     cdef _count(self, Pipeline pipeline, list jobs, long long took_us)
-    @cython.locals(command_stats=CommandFigures)
+    @cython.locals(stats=CommandFigures)
     cdef _count_runs(self, Command command, Py_ssize_t count, long long took_us)
     @cython.locals(budget=ReplyBudget, begun_ns=int64_t)
     cdef _run_within_budget(self, Pipeline pipeline, Job job)

@@ -430,9 +430,9 @@ class Executor:
 
     def _count_runs(self, command: Command | None, count: int, took_us: int) -> None:
         if command is not None:
-            command_stats = self._figures[command.name]
+            stats = self._figures[command.name]
             # Time spent blocked on an element does not count as latency.
-            command_stats.observe(0 if command.blocks else took_us, count)
+            stats.observe(0 if command.blocks else took_us, count)
 
     # Commands from HTTP requests, and subcommands of other commands.
 

@@ -89,6 +89,7 @@ class _WaitQueue:
     """
 
     def __init__(self, watch: Watched) -> None:
+        # The bucket, key and collection type that the clients wait for.
         self.place = watch
         self.waiters: OrderedDict[_BlockedClient, None] = OrderedDict()
         self.watched_ms: int | None = None

@@ -35,8 +35,8 @@ _DECIMALS: Final = 17
 
 def parse_amount(text: bytes, refusal: str = "ERR value is not a valid float") -> int:
     """Parse a decimal number, rounded to the fixed-point units of counters. Raises ``CommandError``."""
-    if (exact_units := units_of(text)) is not None:
-        return exact_units
+    if (canonical := units_of(text)) is not None:
+        return canonical
     if not _FLOAT.fullmatch(text) or len(text) > _DIGITS_MAX:
         raise CommandError(refusal)
     number = Decimal(text.decode())

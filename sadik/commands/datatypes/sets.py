@@ -208,7 +208,7 @@ def _intersection(sets: Sets) -> Steps[list[bytes]]:
 
 
 def _union(sets: Sets) -> Steps[list[bytes]]:
-    found: dict[bytes, None] = {}
+    members: dict[bytes, None] = {}
     scanned = 0
     for collection in sets:
         if collection is None:
@@ -218,8 +218,8 @@ def _union(sets: Sets) -> Steps[list[bytes]]:
             yield
         scanned += len(collection)
         for name in collection.names() if len(collection) <= STEP else (yield from names_of(collection)):
-            found[name] = None
-    return list(found)
+            members[name] = None
+    return list(members)
 
 
 def _difference(sets: Sets) -> Steps[list[bytes]]:

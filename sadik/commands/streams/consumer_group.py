@@ -211,12 +211,12 @@ class ConsumerGroup:
             with_id = with_id[:1]
         elif len({pending.entry for pending in unacknowledged}) > 1:
             # XACK does not name its consumer, so all entries stay until the last XACK.
-            for one in unacknowledged:
-                if one.entry == unacknowledged[0].entry:
-                    self.put_pending(msgspec.structs.replace(one, is_acknowledged=1))
+            for delivery in unacknowledged:
+                if delivery.entry == unacknowledged[0].entry:
+                    self.put_pending(msgspec.structs.replace(delivery, is_acknowledged=1))
             return True
-        for one in with_id:
-            self.release(one)
+        for delivery in with_id:
+            self.release(delivery)
         return bool(with_id)
 
 

@@ -104,7 +104,9 @@ def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[li
     """Claim the entries with an id. Returns their replies, and whether a deleted entry was pending."""
     with_id = group.pending_with(number)
     # Both sides of a network partition may have delivered an entry. The later delivery wins.
-    latest = {delivery.entry: delivery for delivery in sorted(with_id, key=lambda one: one.delivered_ms)}
+    latest = {
+        delivery.entry: delivery for delivery in sorted(with_id, key=lambda candidate: candidate.delivered_ms)
+    }
     claimed: list[Reply] = []
     for name, value in group.members.entries(*ranks_of_ids(group.members, number, number)):
         old = latest.pop(name, None)
@@ -113,9 +115,9 @@ def _claim_id(group: ConsumerGroup, number: int, terms: _ClaimTerms) -> tuple[li
             deliveries = risen if terms.deliveries < 0 else terms.deliveries
             group.assign(PendingEntry(name, terms.consumer, terms.delivered_ms, deliveries))
             claimed.append(id_text(number) if terms.ids_only else entry_reply(name, value))
-    for one in with_id:
-        if one.entry in latest:
-            group.release(one)
+    for held in with_id:
+        if held.entry in latest:
+            group.release(held)
     return claimed, bool(latest)
 
 
@@ -154,9 +156,9 @@ def claim(call: Call) -> Reply:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]: the claimed entries."""
     group = require_group(call, call.record, call.arguments[2])
     numbers, terms = _parse_claim(call)
-    collection, room = group.members, ReplyRoom(call.server.limits.output_bytes_max)
+    collection, reply_limit = group.members, ReplyRoom(call.server.limits.output_bytes_max)
     for number in () if terms.ids_only else numbers:
-        room.take(
+        reply_limit.take(
             sum(len(value) for _, value in collection.entries(*ranks_of_ids(collection, number, number)))
         )
     if terms.last_id and terms.last_id > group.progress.cursor:

@@ -111,10 +111,10 @@ def _deliver_again(group: ConsumerGroup, consumer: bytes, after: int, portion: E
     first, stop = group.pending_ranks(after + 1, consumer=consumer)
     pending, collection = list(group.pending_at(first, min(stop, first + portion.left))), group.members
     taken = portion.fill((delivery.entry, collection.get(delivery.entry) or b"") for delivery in pending)
-    for one, (name, value) in zip(pending, taken, strict=False):
+    for previous, (name, value) in zip(pending, taken, strict=False):
         if value:
             group.put_pending(
-                PendingEntry(name, consumer, group.call.now_ms, min(one.deliveries + 1, INT64_MAX))
+                PendingEntry(name, consumer, group.call.now_ms, min(previous.deliveries + 1, INT64_MAX))
             )
     group.touch(consumer, False)
     return id_in(taken[-1][0]) if taken else after
